@@ -35,13 +35,13 @@ _MAGIC = b"quorsnap"
 class SnapshotFiles:
     """The directory of snapshots.
 
-    `indexes` are those of the newest valid one and of the older ones, sorted. `parts` counts what was written of any.
+    `indexes` are those of the newest valid one and of the older ones, sorted. `steps` counts completed writes and syncs.
     """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.indexes: list[int] = []
-        self.parts = 0
+        self.steps = 0
 
     async def clean(self) -> None:
         """Remove what a crash left unfinished, and make the names of the other files durable. Raises `OSError`."""
@@ -80,7 +80,7 @@ class SnapshotFiles:
                 chunk = snapshot.data[start : start + CHUNK_BYTES]
                 checksum = crc32c(chunk, checksum)
                 file.append(chunk)
-                self.parts += 1
+                self.steps += 1
                 if start and start % SYNC_BYTES == 0:
                     await file.sync()
                 else:
@@ -92,8 +92,10 @@ class SnapshotFiles:
             await file.sync()
         finally:
             file.close()
+        self.steps += 1
         self._disk.rename(temporary, path)
         await self._disk.sync_dir(DIRECTORY)
+        self.steps += 1
         self.indexes = sorted({*self.indexes, snapshot.meta.index})[-KEPT:]
         for name in self._disk.list(DIRECTORY):
             index = snapshot_index(name)

@@ -84,9 +84,9 @@ class RaftStorage:
         return self._snapshots.indexes[-1] if self._snapshots.indexes else 0
 
     @property
-    def snapshot_parts(self) -> int:
-        """This number grows while snapshots are being written."""
-        return self._snapshots.parts
+    def progress(self) -> int:
+        """A number that grows with each sync of the log, and with each write and sync of a snapshot."""
+        return self._snapshots.steps + self._wal.durable
 
     def write(self, *, hard_state: HardState | None = None, entries: EntryBatch | None = None) -> None:
         """Append without waiting for the disk. What is written is durable after the next `sync`.

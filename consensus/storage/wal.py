@@ -109,6 +109,11 @@ class Wal:
         if items:
             self._put(items)
 
+    @property
+    def durable(self) -> int:
+        """How many appends are durable."""
+        return self._durable
+
     def reset(self, index: int, term: int) -> None:
         """A durable snapshot replaces everything up to `index`. The next entry is `index + 1`."""
         self._require_usable()

@@ -155,7 +155,7 @@ class Replica:
     @property
     def syncing(self) -> int:
         """The number of the write that is being made durable; 0 for none. If it does not change, the disk is stuck."""
-        return -1 - self._storage.snapshot_parts if self._saving else self._syncing
+        return -1 - self._storage.progress if self._saving else self._syncing
 
     @property
     def leader(self) -> str | None:

@@ -407,3 +407,23 @@ def test_a_snapshot_of_another_version_is_refused_and_nothing_stays_open(
         data_dir.close()
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize("snapshot_after_bytes", [2000, 10**7])
+def test_a_slow_disk_costs_no_session_while_its_node_catches_up(snapshot_after_bytes: int) -> None:
+    async def main() -> None:
+        async with World(snapshot_after_bytes=snapshot_after_bytes) as world:
+            await world.led_by("a")
+            store = world["c"]
+            session = store.session.id
+            world.hold = lambda source, target, lane, payload: target == "c" and lane is StoreChannel.RAFT
+            for _ in range(6):
+                await asyncio.gather(*(put(world["a"], b"k%d" % (n % 5), bytes(200)) for n in range(10)))
+            world.disk("c").latency_s = 0.75 * world.timing.session_ttl_s
+            world.hold = None
+            if snapshot_after_bytes == 2000:
+                await world.until(lambda: store._replica._installing)
+            await world.pass_time(6.0)
+            assert store.session.id == session
+
+    run_virtual(main())
