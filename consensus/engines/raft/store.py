@@ -192,8 +192,8 @@ class RaftStore(StoreClient):
         """
         raft, leads = self._replica.raft, self._replica.leading()
         members = raft.configuration
-        committed = raft.configuration_at(raft.commit_index) or members
-        voting, present = committed.outgoing or committed.voters, members.voters | members.learners
+        # A joint configuration ends only after its commit. The commit index cannot tell, because a restart forgets it.
+        voting, present = members.outgoing or members.voters, members.voters | members.learners
         reached = self._running() if leads else {self._name, *self._transport.linked()}
         absent = False if leads else None  # only the leader can say that a node is not running
         rows = []
@@ -285,8 +285,9 @@ class RaftStore(StoreClient):
         committed = raft.commit_index
         while True:
             self._replica.check_leading()
-            progress = raft.progress()
-            late = [one for one in learners if one not in progress or progress[one].match_index < committed]
+            # By name, because a node may come back with another directory meanwhile.
+            filled = {name_of(one) for one, peer in raft.progress().items() if peer.match_index >= committed}
+            late = [one for one in learners if name_of(one) not in filled]
             if not late:
                 return
             if self._clock.monotonic() >= deadline:

@@ -127,6 +127,26 @@ def test_without_a_leader_a_node_says_whom_it_reaches() -> None:
     run_virtual(main())
 
 
+@pytest.mark.parametrize("replaced", [False, True])
+def test_a_node_that_restarts_without_a_majority_says_who_votes(replaced: bool) -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        if replaced:
+            await leader.change_voters("replace", ["c", "d"])
+        await put(leader, b"k")
+        await world.pass_time(2.0)
+        for name in "abcd":
+            world.kill(name)
+        await world.start("b")
+        await world.pass_time(2.0)
+        voting = "".join(one.node for one in world["b"].members() if one.role == "voter")
+        assert voting == voters(world, "b") == ("abd" if replaced else "abc")
+        await world.stop()
+
+    run_virtual(main())
+
+
 def test_a_new_leader_knows_that_the_one_before_is_not_running() -> None:
     async def main() -> None:
         world = world_of("abc")
@@ -197,6 +217,25 @@ def test_a_change_that_the_next_leader_may_complete_has_an_unknown_outcome() -> 
         with pytest.raises(OutcomeUnknown, match="quorate members"):
             await changing
         world.heal()
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_learner_that_loses_its_directory_while_it_is_waited_for_gets_the_vote() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.disk("d").freeze()
+        await put(leader, b"k")
+        changing = asyncio.ensure_future(leader.change_voters("replace", ["c", "d"]))
+        await world.pass_time(0.2)
+        world.kill("d")
+        world.disk("d").thaw()
+        world.lose_directory("d")
+        await world.start("d")
+        await world.until(lambda: leader.members()[3].behind == 0, within_s=3.0)
+        assert "d now votes in place of c" in await changing
         await world.stop()
 
     run_virtual(main())
