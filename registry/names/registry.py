@@ -164,6 +164,7 @@ class Registry(Lookups):
         call = next(self._attempts)
         await self._session_id(timeout_s)
         async with self._turns.take(key, timeout_s) as line:
+            self._check_local(pid)  # it may have died while this call waited
             attempt, fence = line.seen
             owner = self._living(self._store.peek(key).value) if attempt > call else None
             if owner is not None and owner.fence == fence and owner.pid != pid:

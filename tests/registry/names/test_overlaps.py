@@ -383,3 +383,28 @@ def test_a_name_whose_registration_was_not_confirmed_can_be_given_up() -> None:
             assert await names["a"].whereis("x") is None
 
     run(main())
+
+
+def test_processes_that_died_while_they_waited_for_a_name_do_not_keep_it_from_a_living_one() -> None:
+    async def main() -> None:
+        async with Names() as names:
+            store = names.stores["a"]
+            txn = store.txn
+
+            async def slow(*args: Any, **kwargs: Any) -> Any:
+                await sleep(names.clock, 0.02)
+                return await txn(*args, **kwargs)
+
+            store.txn = slow  # type: ignore[method-assign]
+            pids = [names.sleeper("a") for _ in range(300)]
+            calls = [asyncio.ensure_future(names["a"].register("x", pid)) for pid in pids]
+            await turns()
+            for pid in pids[:-1]:
+                names.nodes["a"].exit(pid, "kill")
+            for _ in range(300):
+                await names.clock.pass_time(0.02)
+            refused = await asyncio.gather(*calls[:-1], return_exceptions=True)
+            assert (await calls[-1]).valid()
+            assert {type(one) for one in refused} == {NotLocal}
+
+    run(main())
