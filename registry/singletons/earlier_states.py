@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable
 
 from quorate.core import DecodeError, NoProcess, Pid, Request, timeout
-from quorate.registry.entities.singleton import Parked
+from quorate.registry.entities.singleton import Parked, Singleton
 from quorate.registry.records.keys import HISTORIES, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
@@ -97,10 +97,29 @@ async def first_state(
         except TimeoutError:
             silent.add(one.node)
             continue
-        if offer is not None:
+        if offer is not None and not _must_merge(runner, offer, one):
             return host.decode_state(offer.state), offer
     instance.began = revision_of(item)
     return None if checkpoint is None else host.decode_state(checkpoint.data), None
+
+
+def _must_merge(runner: RunnerBase, offer: ParkedStateOffer, missing: Missing) -> bool:
+    """Whether even an unused owner has to pass this state to `reconcile`, and cannot take it over.
+
+    A later state that is still missing may contain a part of this one, which would then count twice. A class without
+    `reconcile` counts nothing twice.
+    """
+    shared = [fence for fence in offer.holds if fence in missing.before]
+    want = runner.host.directory.wants.get(runner.name)
+    if not shared or want is None:
+        return False
+    kind, history = runner.host.runnable(want.kind), runner.records.history()
+    return (
+        kind is not None
+        and kind.reconcile is not Singleton.reconcile
+        and not all(map(history.lacks, shared))
+        and any(one.fence > offer.fence for one in history.missing)
+    )
 
 
 async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> ParkedStateOffer | None:
@@ -174,7 +193,7 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
             return
         base = offer.shared
     instance.check_use()
-    if base != offer.state and instance.began == missing.base:
+    if base != offer.state and instance.began == missing.base and not _must_merge(runner, offer, missing):
         runner.host.report(
             f"restarting %s with the state that was left on {offer.node}", runner.name, logging.INFO
         )
@@ -236,7 +255,7 @@ def _reconciled(
 ) -> None:
     """The singleton has taken in what was offered, or its `reconcile` has failed, or it exited before."""
     if error is None:
-        instance.merged(offer)
+        instance.merged(offer, runner.records.history())
         runner.later(_settle(runner, instance, offer))
         return
     instance.dealt_with(held_by(offer))

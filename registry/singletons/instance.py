@@ -31,6 +31,7 @@ class Instance(HeldProcess):
         "handed",
         "holds",
         "in_doubt",
+        "in_doubt_holds",
         "jobs",
         "over",
         "own",
@@ -60,6 +61,7 @@ class Instance(HeldProcess):
         self.encoded: bytes | None = None
         self.checkpoint: KeyValue | None = None  # the last one that the store is known to have
         self.in_doubt: bytes | None = None  # a later checkpoint that the store may or may not have taken
+        self.in_doubt_holds: tuple[int, ...] = ()  # those of `holds` that it contains
         # A checkpoint that the process is waiting for, while nothing else can change its state. If the
         # session is lost meanwhile, this is the state to park.
         self.saving: bytes | None = None
@@ -103,12 +105,13 @@ class Instance(HeldProcess):
             self.holds.update(dict.fromkeys(new))
             self.shared = state
 
-    def merged(self, offer: ParkedStateOffer) -> None:
+    def merged(self, offer: ParkedStateOffer, history: History) -> None:
         """`reconcile` has merged this state. A later owner that also has it can tell what both have in common only if both states
         began with the same checkpoint.
         """
-        known = None if self.checkpoint is None else self.checkpoint.mod_revision
-        alone = self.shared is None and self.in_doubt is None and offer.revision == (known or 0)
+        known = 0 if self.checkpoint is None else self.checkpoint.mod_revision
+        same = any(one.fence == offer.fence and one.base == known for one in history.missing)
+        alone = self.shared is None and self.in_doubt is None and same
         self.took(held_by(offer), offer.state if alone else NOT_KNOWN)
 
     def has(self, fence: int, history: History) -> bool:

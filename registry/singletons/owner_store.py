@@ -234,7 +234,7 @@ class OwnerStore:
         """Record which states the owner `holds`. If it began with `state`, a small one also becomes the checkpoint."""
         async with instance.writing():
             await self._settle(instance)
-            guard, then = [self._owned(instance.fence)], [self._put_held(instance)]
+            guard, then = [self._owned(instance.fence)], [self._put_held(instance, instance.holds)]
             began = (  # otherwise `take_over` has written a later one
                 instance.checkpoint is None
                 or decode_checkpoint(self._codec, instance.checkpoint).fence < instance.fence
@@ -242,7 +242,7 @@ class OwnerStore:
             if state is not None and len(state) <= CHECKPOINT_BYTES and began:
                 guard.append(unchanged(CHECKPOINTS + self._name, revision_of(instance.checkpoint)))
                 then.append(self._put_checkpoint(instance.fence, state))
-                instance.in_doubt = state
+                instance.in_doubt, instance.in_doubt_holds = state, tuple(instance.holds)
             held = len(instance.holds)
             result = await self._groups.txn(instance.own.session, guard, then)
             if result.succeeded and len(instance.holds) == held:  # otherwise it has taken in more since
@@ -252,9 +252,10 @@ class OwnerStore:
 
     async def save(self, instance: Instance, term: object, data: bytes) -> None:
         """Make `data` the checkpoint. Raises `ClaimLost`."""
+        holds = tuple(instance.holds)  # what is merged while this waits is not in `data`
         async with instance.writing():
             await self._settle(instance)
-            if not await self._write(instance, data):
+            if not await self._write(instance, data, holds):
                 raise ClaimLost(term, instance.fence)
 
     def jobs(self) -> KeyValue | None:
@@ -296,24 +297,24 @@ class OwnerStore:
         So `instance.checkpoint` is what the store has, and never more than one checkpoint is in doubt.
         """
         if instance.in_doubt is not None:
-            await self._write(instance, instance.in_doubt)
+            await self._write(instance, instance.in_doubt, instance.in_doubt_holds)
 
-    async def _write(self, instance: Instance, data: bytes) -> bool:
+    async def _write(self, instance: Instance, data: bytes, holds: tuple[int, ...]) -> bool:
         """Write a checkpoint, guarded by the previous one, so that a late write never replaces a newer checkpoint.
 
-        It contains the states that the singleton has taken in, so they are recorded with it. Returns False if
+        It contains the states of the ownerships `holds`, so they are recorded with it. Returns False if
         the ownership has ended.
         """
         key, put = CHECKPOINTS + self._name, self._put_checkpoint(instance.fence, data)
         before, instance.in_doubt = instance.in_doubt, data
+        instance.in_doubt_holds = holds
         try:
             while True:
                 guard = [self._owned(instance.fence), unchanged(key, revision_of(instance.checkpoint))]
-                held = len(instance.holds)
-                then = [put] if instance.shared is None else [put, self._put_held(instance)]
+                then = [put] if instance.shared is None else [put, self._put_held(instance, holds)]
                 result = await self._store.txn(guard, then, [Get(key), Get(OWNERS + self._name)], urgent=True)
                 item = result.results[0]
-                if result.succeeded and len(instance.holds) == held:
+                if result.succeeded and len(instance.holds) == len(holds):
                     instance.shared = None
                 if not result.succeeded:
                     own = result.results[1]
@@ -355,9 +356,9 @@ class OwnerStore:
         """Record the ownership that begins in this transaction."""
         return self._put_history(before, 0, host.node)
 
-    def _put_held(self, instance: Instance) -> Op:
+    def _put_held(self, instance: Instance, holds: Container[int]) -> Op:
         """Record that the present owner has the states that it `holds`."""
-        return self._put_history(self.after(instance.holds), instance.fence, self._me.node)
+        return self._put_history(self.after(holds), instance.fence, self._me.node)
 
     def _put_history(self, history: History, fence: int, node: str | None) -> Op:
         """Write `history`, with `fence` as the last ownership, which left its state on `node`."""

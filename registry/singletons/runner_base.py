@@ -241,7 +241,7 @@ class RunnerBase:
         instance.saving = data if instance.does_one_thing() else None
         offer = instance.reconciling.get(merged) if merged is not None else None
         if offer is not None:
-            instance.merged(offer)
+            instance.merged(offer, self.records.history())
         try:
             await self.records.save(instance, self.term, data)
         except asyncio.CancelledError:
