@@ -230,7 +230,8 @@ class Links:
                 f"{where}: permission denied. Ports under 1024 need privileges: use a name with a higher port"
             )
         why = error.strerror or error
-        if error.errno == errno.EADDRNOTAVAIL:
+        # Newer versions of asyncio report the same without the number.
+        if error.errno == errno.EADDRNOTAVAIL or "could not bind on any address" in str(error):
             why = f"{host} is not an address of this machine"
         return f"{where}: {why}. Set listen_host (--listen-host) to 0.0.0.0 to listen on all addresses"
 

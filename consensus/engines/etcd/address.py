@@ -6,15 +6,18 @@
 `etcds` stands for TLS. The path separates clusters that share one etcd; all keys begin with it.
 """
 
+import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote
 
 from quorate.core import Address, ConfigError
 
 SCHEMES = ("etcd", "etcds")
 PREFIX = "quorate"  # if the address has no path
 PORT = 2379
+# `urlsplit` refuses a list of hosts if one of them is an IPv6 address.
+_URL = re.compile(r"(\w+)://([^/?#]+)([^?#]*)\??([^#]*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,27 +36,28 @@ class EtcdAddress:
     @classmethod
     def parse(cls, text: str) -> "EtcdAddress":
         """Raises `ConfigError`."""
-        parts = urlsplit(text)
-        if parts.scheme not in SCHEMES or not parts.netloc:
+        parts = _URL.fullmatch(text.strip())
+        if parts is None or parts[1] not in SCHEMES:
             raise ConfigError(
                 f"{without_password(text)!r} is not the address of an etcd, such as etcd://10.0.0.1:2379/name"
             )
-        credentials, _, hosts = parts.netloc.rpartition("@")
+        scheme, authority, path, query = parts.groups()
+        credentials, _, hosts = authority.rpartition("@")
         user, _, password = credentials.partition(":")
-        options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        options = dict(parse_qsl(query, keep_blank_values=True))
         files = {name: Path(options.pop(name)) if name in options else None for name in ("ca", "cert", "key")}
         if options:
             raise ConfigError(
                 f"unknown option {next(iter(options))!r} in the address of etcd; there are ca, cert and key"
             )
-        if parts.scheme == "etcd" and any(files.values()):
+        if scheme == "etcd" and any(files.values()):
             raise ConfigError("certificates in the address of etcd need TLS: begin it with etcds://")
         if (files["cert"] is None) != (files["key"] is None):
             raise ConfigError("a client certificate for etcd needs both cert and key")
         members = tuple(_member(host) for host in hosts.split(","))
-        prefix = unquote(parts.path.strip("/")) or PREFIX
+        prefix = unquote(path.strip("/")) or PREFIX
         return cls(
-            members, f"{prefix}/".encode(), parts.scheme == "etcds", unquote(user), unquote(password), **files
+            members, f"{prefix}/".encode(), scheme == "etcds", unquote(user), unquote(password), **files
         )
 
 

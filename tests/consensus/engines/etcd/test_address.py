@@ -30,6 +30,7 @@ def test_an_address_says_where_and_how_to_connect() -> None:
         ("http://h:2379", "not the address"),
         ("etcd://h:99999", "port"),
         ("etcd://h:2379,/x", "host"),
+        ("etcd://[::1/x", "::1"),
         ("etcd://h?ca=/x", "etcds://"),
         ("etcds://h?cert=/x", "both cert and key"),
         ("etcds://h?timeout=3", "unknown option 'timeout'"),
