@@ -17,6 +17,7 @@ from .registry import RegistryWorkload, owner
 
 KEYS = 15_000
 BATCH = 100
+CONCURRENT = 25  # batches. One at a time, each could cause a snapshot of all keys
 NAMES = 20
 SINGLETONS = 40
 PREFIX = "crowd/"
@@ -51,9 +52,12 @@ class CrowdWorkload(RegistryWorkload):
         await node.ready()
         session = node.store.session.id
         assert session, "keys without a session would outlive their node"
-        for first in range(0, KEYS, BATCH):
-            keys = range(first, first + BATCH)
-            await node.store.txn([], [Put(f"{PREFIX}{name}/{key}".encode(), b"", session) for key in keys])
+        puts = [Put(f"{PREFIX}{name}/{key}".encode(), b"", session) for key in range(KEYS)]
+        batches = [puts[first : first + BATCH] for first in range(0, KEYS, BATCH)]
+        for first in range(0, len(batches), CONCURRENT):
+            await asyncio.gather(
+                *(node.store.txn([], batch) for batch in batches[first : first + CONCURRENT])
+            )
         for number in range(NAMES):
             pid = node.spawn(owner)
             self._owners[pid] = f"{self._seats[name].holder}:{pid.serial}"
