@@ -1,5 +1,6 @@
 """Settings and fixtures for every test. Hypothesis judges behaviour here, never speed."""
 
+import gc
 import signal
 from collections.abc import Iterator
 
@@ -8,6 +9,7 @@ from hypothesis import HealthCheck, settings
 
 settings.register_profile("quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("quorate")
+gc.set_threshold(20_000)  # by default, thousands of collected tests are examined again and again
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -41,6 +41,18 @@ async def turns(count: int = 20) -> None:
         await asyncio.sleep(0)
 
 
+async def _until_idle(limit: int) -> None:
+    """Like `turns`, but stop early if asyncio's own loop has nothing to run and no socket to wait for."""
+    loop = asyncio.get_running_loop()
+    for _ in range(limit):
+        await asyncio.sleep(0)
+        # The loop always has one socket, to wake itself.
+        if isinstance(loop, asyncio.SelectorEventLoop):
+            inside = vars(loop)
+            if not inside["_ready"] and len(inside["_selector"].get_map()) == 1:
+                return
+
+
 @contextmanager
 def eager_tasks() -> Iterator[None]:
     """Tasks that are made meanwhile take their first step before `create_task` returns.
@@ -161,13 +173,13 @@ class ManualClock:
         self._now += seconds
 
     async def pass_time(self, seconds: float, turns_each: int = 20) -> None:
-        """Move time by `seconds`, with `turns_each` turns of the loop before, after every timer, at the end."""
+        """Move time by `seconds`, with up to `turns_each` turns of the loop before, after every timer, at the end."""
         end = self._now + seconds
-        await turns(turns_each)
+        await _until_idle(turns_each)
         while self._fire_next(end):
-            await turns(turns_each)
+            await _until_idle(turns_each)
         self._now = max(self._now, end)
-        await turns(turns_each)
+        await _until_idle(turns_each)
 
     def _fire_next(self, end: float) -> bool:
         due = self.next_due()

@@ -64,10 +64,9 @@ def test_a_ring_made_from_another_is_the_same_as_a_new_one(
 def test_the_order_of_the_nodes_does_not_matter(nodes: set[str], rng: object) -> None:
     ordered = sorted(nodes)
     shuffled = sorted(nodes, key=lambda _: rng.random())  # type: ignore[attr-defined]
-    assert Ring(ordered, points_per_weight=POINTS) == Ring(shuffled, points_per_weight=POINTS)
-    assert [Ring(ordered, points_per_weight=POINTS).owner(key) for key in KEYS[:100]] == [
-        Ring(shuffled, points_per_weight=POINTS).owner(key) for key in KEYS[:100]
-    ]
+    first, second = Ring(ordered, points_per_weight=POINTS), Ring(shuffled, points_per_weight=POINTS)
+    assert first == second
+    assert [first.owner(key) for key in KEYS[:100]] == [second.owner(key) for key in KEYS[:100]]
 
 
 def test_another_process_with_another_hash_seed_agrees() -> None:
