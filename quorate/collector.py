@@ -14,11 +14,13 @@ last one to close restores the previous values.
 
 import gc
 import sys
+from math import inf
 from typing import Any
 
 THRESHOLDS = (5_000, 0, 0)
 RECENT_LIMIT = 13_000  # objects; examining them takes some milliseconds
-COLLECTOR_S = 5.0  # between two calls of `Collector.look`
+COLLECTOR_S = 0.2  # between two calls of `Collector.look`
+COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
 GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
 
 
@@ -29,6 +31,7 @@ class Collector:
         self._nodes = 0
         self._before = gc.get_threshold()
         self._limit = 0  # of allocated blocks: beyond it, all objects are examined
+        self._count_at = -inf
 
     def tune(self) -> None:
         """Change the settings. Each node calls this when it opens."""
@@ -48,8 +51,17 @@ class Collector:
             if gc.get_threshold() == THRESHOLDS:  # unless the program has changed them
                 gc.set_threshold(*self._before)
 
-    def look(self) -> None:
-        """Examine all objects if there are many more than the last time. Nodes call this regularly."""
+    def look(self, now: float) -> None:
+        """Examine the recent objects if there are many, and all if there are many more than the last time.
+
+        Nodes call this regularly. Python itself collects only when more objects were created than freed. While new objects
+        replace old ones, as when singletons move, it would let any number pile up for the next collection.
+        """
+        if gc.isenabled() and len(gc.get_objects(0)) > THRESHOLDS[0]:
+            gc.collect()
+        if now < self._count_at:
+            return
+        self._count_at = now + COUNT_S
         if sys.getallocatedblocks() > self._limit:
             gc.unfreeze()
             gc.collect()
@@ -62,7 +74,8 @@ class Collector:
         self._limit = blocks + max(blocks, GROWTH)
 
     def _collected(self, phase: str, info: dict[str, Any]) -> None:
-        if phase == "stop" and info["generation"] == 2 and len(gc.get_objects(2)) > RECENT_LIMIT:
+        survivors = min(info["generation"] + 1, 2)  # the generation to which they move
+        if phase == "stop" and len(gc.get_objects(survivors)) > RECENT_LIMIT:
             gc.freeze()
 
 

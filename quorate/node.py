@@ -475,7 +475,7 @@ class Node(ProcessNode):
                 self._garbage_timer.cancel()
 
     def _look_for_garbage(self) -> None:
-        COLLECTOR.look()
+        COLLECTOR.look(self.runtime.clock.monotonic())
         self._garbage_timer = self.runtime.clock.call_later(COLLECTOR_S, self._look_for_garbage)
 
     def _part(self, part: T | None) -> T:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import quorate
-from quorate.collector import THRESHOLDS, Collector
+from quorate.collector import COUNT_S, RECENT_LIMIT, THRESHOLDS, Collector
 from quorate.core import LinkError
 from tests.support import run
 
@@ -100,10 +100,10 @@ def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch
         assert gc.get_freeze_count() > 0
         del old
         gc.collect()
-        collector.look()
+        collector.look(0.0)
         assert gone() is not None
         monkeypatch.setattr("sys.getallocatedblocks", lambda: 10**9)
-        collector.look()
+        collector.look(COUNT_S)
         assert gone() is None
         young = Link()
         gone = weakref.ref(young)
@@ -113,3 +113,33 @@ def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch
     finally:
         collector.restore()
     assert gc.get_freeze_count() == 0
+
+
+def replace_all(objects: list[list[int]]) -> None:
+    """Free one object for each new one, so that Python sees no reason to collect."""
+    for number in range(len(objects)):
+        objects[number] = [number]
+
+
+def test_objects_that_replace_old_ones_do_not_pile_up_for_one_long_collection() -> None:
+    objects = [[number] for number in range(3 * RECENT_LIMIT)]
+    collector = Collector()
+    collector.tune()
+    try:
+        replace_all(objects)
+        collector.look(0.0)
+        assert len(gc.get_objects()) < RECENT_LIMIT
+    finally:
+        collector.restore()
+
+
+def test_many_recent_objects_are_examined_only_once() -> None:
+    objects = [[number] for number in range(3 * RECENT_LIMIT)]
+    collector = Collector()
+    collector.tune()
+    try:
+        replace_all(objects)
+        gc.collect(0)
+        assert len(gc.get_objects()) < RECENT_LIMIT
+    finally:
+        collector.restore()
