@@ -10,8 +10,10 @@ reused; a new field needs a new number.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TypeAlias
+
+from quorate.core import record
 
 from .membership import read_ids
 from .types import Configuration, EntryBatch, SnapshotMeta, TermRun
@@ -33,7 +35,7 @@ A replica without a log may join a cluster that has written 70,000 entries a sec
 """
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class VoteRequest:
     """A candidate requests a vote in `term` (paper 5.2), or asks if it would get one (`pre`, dissertation 9.6).
 
@@ -48,7 +50,7 @@ class VoteRequest:
     transfer: bool
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class VoteReply:
     """A vote granted in `term`, or a refusal by a replica that is in `term`."""
 
@@ -58,7 +60,7 @@ class VoteReply:
     pre: bool
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class AppendRequest:
     """Entries after `prev_index` (paper, figure 2, AppendEntries). Without entries, it asks if that one matches."""
 
@@ -70,7 +72,7 @@ class AppendRequest:
     entries: EntryBatch = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class AppendReply:
     """`success`: everything up to `index` is durable on the follower and equals the leader's log.
 
@@ -85,7 +87,7 @@ class AppendReply:
     hint_term: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Heartbeat:
     """The leader is alive. `commit_index` is not beyond what this follower has acknowledged.
 
@@ -97,7 +99,7 @@ class Heartbeat:
     commit_index: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class HeartbeatReply:
     """The follower is still in this term. It knows that the entries up to `commit_index` are committed.
 
@@ -110,7 +112,7 @@ class HeartbeatReply:
     applied_index: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SnapshotChunk:
     """A part of a snapshot. It implies nothing about the follower's log or about what is committed."""
 
@@ -121,7 +123,7 @@ class SnapshotChunk:
     data: bytes = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SnapshotReply:
     """The follower has the first `offset` bytes of the snapshot of entry `index`, and needs what follows.
 
@@ -136,7 +138,7 @@ class SnapshotReply:
     offset: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class TimeoutNow:
     """The leader transfers its leadership: the receiver must campaign immediately (dissertation 3.10)."""
 

@@ -1,14 +1,15 @@
 """The interface between the Raft core and its shell: the work that the core requests, and what it reports."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import Enum
+
+from quorate.core import record
 
 from .messages import Message
 from .types import EntryBatch, HardState, NodeId, Role, Snapshot
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Status:
     """The leader, as far as this replica knows, and its own role."""
 
@@ -17,7 +18,7 @@ class Status:
     leader: NodeId | None
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Proposal:
     """The position of proposed entries. They are committed if the entry applied there is of this term.
 
@@ -37,7 +38,7 @@ class PeerState(Enum):
     SNAPSHOT = "snapshot"
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class PeerProgress:
     """A leader's view of a peer. `contact` is when its last reply arrived, by the shell's clock; -inf: it has not replied."""
 
@@ -49,7 +50,7 @@ class PeerProgress:
     contact: float
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Ready:
     """Work for the shell, in the order of the fields. Readies must be handled in the order in which they are returned.
 

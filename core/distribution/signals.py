@@ -9,25 +9,25 @@ its node, so no signal reaches a process of an earlier or later start of that no
 """
 
 import dataclasses
-from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from quorate.core.errors import DecodeError
 from quorate.core.values.packing import pack, unpack
 from quorate.core.values.pid import Pid
+from quorate.core.values.record import record
 
 CHAIN_LIMIT = 1000  # callers that wait for one another
 _LIMIT = 2**63
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Signal:
     """One signal. Serials, creations and ids are integers from 0."""
 
     op: ClassVar[int] = 0
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Send(Signal):
     """A message to a pid."""
 
@@ -37,7 +37,7 @@ class Send(Signal):
     body: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SendName(Signal):
     """A message to a local name of the receiving node."""
 
@@ -46,7 +46,7 @@ class SendName(Signal):
     body: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SendAlias(Signal):
     """A message to an alias of a process."""
 
@@ -56,7 +56,7 @@ class SendAlias(Signal):
     body: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Call(Signal):
     """A call of a method of the process `to`, or of the one named `name` if `to` is 0.
 
@@ -76,7 +76,7 @@ class Call(Signal):
     chain: tuple[Pid, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class CallReply(Signal):
     """The reply to a call or a start. `kind` says how to decode `body` (see `call_results.py`)."""
 
@@ -87,7 +87,7 @@ class CallReply(Signal):
     body: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Forwarded(Signal):
     """The call with this `reply_id` was forwarded to `node`. From now on, it fails if that node is lost."""
 
@@ -97,7 +97,7 @@ class Forwarded(Signal):
     node: str
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class ExitTo(Signal):
     """An exit signal. `linked` is 1 if it was sent because of a link, and 0 if it was sent explicitly."""
 
@@ -109,7 +109,7 @@ class ExitTo(Signal):
     reason: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Link(Signal):
     """`source` has linked itself to `to`."""
 
@@ -119,7 +119,7 @@ class Link(Signal):
     creation: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Unlink(Signal):
     """`source` has unlinked itself from `to`. The receiver acknowledges it with `id`."""
 
@@ -130,7 +130,7 @@ class Unlink(Signal):
     id: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Unlinked(Signal):
     """The acknowledgement of an `Unlink` of `to`."""
 
@@ -141,7 +141,7 @@ class Unlinked(Signal):
     id: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Monitor(Signal):
     """A process of the sender monitors `to`. The sender has chosen `id`."""
 
@@ -151,7 +151,7 @@ class Monitor(Signal):
     creation: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Demonitor(Signal):
     """The sender removes its monitor `id`."""
 
@@ -159,7 +159,7 @@ class Demonitor(Signal):
     id: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Gone(Signal):
     """The process that the receiver monitors with `id` has exited, or does not exist."""
 
@@ -168,7 +168,7 @@ class Gone(Signal):
     reason: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Start(Signal):
     """Start the server class or process function that the receiver exports as `name`. The reply is its pid."""
 

@@ -20,9 +20,9 @@ one function over the complete state.
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from itertools import islice
 
+from quorate.core import record
 from quorate.hashing import Key, Ring
 from quorate.registry.records.members import Member
 
@@ -36,7 +36,7 @@ Pair = tuple[str, str]
 """The node that a singleton leaves, and the one that it moves to."""
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class PlacementInput:
     """A singleton, and everything that the store says about it.
 
@@ -63,7 +63,7 @@ class PlacementInput:
         return self.owner, self.assigned
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Assign:
     """Assign a singleton to `node`, if neither its spec nor its assignment has changed since the plan."""
 

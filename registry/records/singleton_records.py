@@ -9,7 +9,7 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
-from quorate.core import Codec, DecodeError, Pid, TooLarge
+from quorate.core import Codec, DecodeError, Pid, TooLarge, record
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
@@ -25,7 +25,7 @@ class Owner:
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class OwnerRecord:
     """The owner of a singleton, as stored. `fence` is the revision at which the record was written.
 
@@ -46,7 +46,7 @@ class OwnerRecord:
         return Owner(self.host, self.fence)
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Target:
     """The node that a singleton is assigned to, and its host if the node's session is known to be alive."""
 
@@ -54,7 +54,7 @@ class Target:
     host: Pid | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SingletonSpec:
     """A singleton that should run, unless it is paused: the exported name of its class, its name, and the node it is pinned to."""
 
@@ -65,7 +65,7 @@ class SingletonSpec:
     paused: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Checkpoint:
     """A checkpoint: the encoded state, and the fence of the ownership that wrote it."""
 
@@ -73,7 +73,7 @@ class Checkpoint:
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Missing:
     """A state that no later owner has received: what the ownership `fence` left on `node`, if it left anything.
 
@@ -88,7 +88,7 @@ class Missing:
     before: tuple[int, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class History:
     """What a new owner has to know about the owners before it.
 
@@ -131,7 +131,7 @@ class History:
         return fence > self.forgotten or self.lacks(fence)
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class StartFailure:
     """A singleton failed to start `tries` times in a row, the last time on `node`. The next try follows in
     `retry_s` seconds.

@@ -19,7 +19,6 @@ Every method returns the effects to perform, in order.
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum
 
 from quorate.core import Pid, record
@@ -46,7 +45,7 @@ class Send:
     message: RoutedMessage
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class SendFlush:
     """Send a flush after everything that was sent to `owner`. All ownerships up to the fence `over` have ended."""
 
@@ -64,7 +63,7 @@ class Failure(Enum):
     REMOVED = "removed"  # there is no such singleton any more: it was not handled
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Fail:
     """Report to the sender of this message that it failed."""
 

@@ -20,10 +20,9 @@ another fence.
 Every method takes the time in seconds and returns the effects to perform, in order.
 """
 
-from dataclasses import dataclass
 from enum import Enum
 
-from quorate.core import Pid
+from quorate.core import Pid, record
 from quorate.registry.records.singleton_records import Owner, OwnerRecord, Target
 
 FIRST_DELAY_S = 0.1
@@ -32,7 +31,7 @@ LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was 
 STEADY_S = 10.0  # a process that ran for this long had started well: the next failure counts as the first
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Acquire:
     """Become the owner, if there is none and the assignment has not changed. Then: `acquired` or `acquire_failed`."""
 
@@ -41,7 +40,7 @@ class Acquire:
     assigned_revision: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Start:
     """Start the process, gated by this ownership's session, and let it take over.
 
@@ -51,7 +50,7 @@ class Start:
     own: OwnerRecord
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class HandOver:
     """Hold the mailbox, and let the process hand over.
 
@@ -62,7 +61,7 @@ class HandOver:
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Prepare:
     """Send the state that was handed over to the target. Then: `prepared` or `prepare_failed`."""
 
@@ -71,7 +70,7 @@ class Prepare:
     target: Pid
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Commit:
     """Make the target the owner, if this ownership and the target's session are alive.
 
@@ -84,7 +83,7 @@ class Commit:
     target_session: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Reclaim:
     """Renew this host's own record. Then: `reclaimed` or `reclaim_failed`."""
 
@@ -92,21 +91,21 @@ class Reclaim:
     session: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Renewed:
     """The ownership continues under a new fence."""
 
     own: OwnerRecord
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Resume:
     """The process takes its own state back, and continues with its mailbox. Then: nothing, or `exited`."""
 
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Abandon:
     """Notify the target that it does not need the state any more."""
 
@@ -115,7 +114,7 @@ class Abandon:
     target: Pid
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Depart:
     """The ownership has moved: stop the process, and forward its unhandled messages to the new owner."""
 
@@ -123,14 +122,14 @@ class Depart:
     to: Owner
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Ended:
     """The ownership has ended, or will in a moment, and its process is dead: return the unhandled messages."""
 
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Release:
     """Remove this host's own record, if it is still there. Then: `released` or `release_failed`."""
 
@@ -138,7 +137,7 @@ class Release:
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Park:
     """The session is lost: stop the process, and keep its state for later (if `started`). Then: `parked`."""
 
@@ -146,21 +145,21 @@ class Park:
     started: bool
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Retire:
     """Let the process hand over into the checkpoint, and give up the ownership. Then: `retired` or `exited`."""
 
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Remove:
     """The singleton was removed: stop the process, without keeping its state. Then: `exited`."""
 
     fence: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class Wait:
     """Call `woken` after `delay_s` seconds."""
 
