@@ -61,6 +61,27 @@ class ClockMonitor:
         pass
 
 
+class _Marker:
+    """A place in the run queue. `reached` is resolved when its turn comes."""
+
+    __slots__ = ("reached", "scheduled")
+
+    def __init__(self, reached: "asyncio.Future[None]") -> None:
+        self.reached = reached
+        self.scheduled = False
+
+    def run(self, budget: int) -> int:
+        if not self.reached.done():
+            self.reached.set_result(None)
+        return 0
+
+    def broken(self, error: BaseException) -> None:
+        self.reached.cancel()
+
+    def describe(self) -> str:
+        return "the run queue"
+
+
 class Scheduler:
     """The run queue of one node."""
 
@@ -96,6 +117,12 @@ class Scheduler:
         process.scheduled = True
         if not self._armed:
             self.arm()
+
+    def caught_up(self) -> "asyncio.Future[None]":
+        """A future that is resolved when all processes that are queued now have had their turn."""
+        marker = _Marker(self.loop.create_future())
+        self.wake(marker)
+        return marker.reached
 
     def requeue(self, process: Runnable) -> None:
         """Queue a process again, behind the others. It must be `scheduled`."""

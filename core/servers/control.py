@@ -251,6 +251,10 @@ class ProcessControl:
         """
         return await self.submit(function, concurrent=concurrent)
 
+    def had_turn(self) -> "asyncio.Future[None]":
+        """A future that is resolved when the process no longer waits behind those that are ready to run now."""
+        return self._cell.kernel.scheduler.caught_up()
+
     def submit(self, function: Callable[[Any], Any], *, concurrent: bool = False) -> "asyncio.Future[Any]":
         """As `run`, but returns a future instead of waiting. Raises `CalleeExited` if the process has already exited."""
         if self._ended is not None:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from inspect import isawaitable
+from math import inf
 from typing import Any
 
 from quorate.core import Clock, Exit, Pid, ProcessControl, ProcessNode, sleep, timeout
@@ -210,15 +211,28 @@ class HeldProcess:
                     control.dependents.end()  # there are none, but none may begin from now on, either
                     return result
                 work = partial(finish, result=result, control=control)
-        until, handing = clock.monotonic() + patience_s(), control.submit(work)
+        return await self.run_within(work, clock, patience_s)
+
+    async def run_within(
+        self, work: Callable[[Singleton[Any]], object], clock: Clock, patience_s: Callable[[], float]
+    ) -> object:
+        """Run `work`, which hands the state over, in the process. Raises `HandOverTooSlow` after `patience_s()` seconds.
+
+        Thousands of processes may do this at the same time. So the time in the run queue does not count, and neither does
+        the time for which the event loop is blocked.
+        """
+        assert self.control is not None
+        handing, left_s = self.control.submit(work), inf
+        await self.control.had_turn()
         while not handing.done():
-            until = min(until, clock.monotonic() + patience_s())  # a shorter limit counts from when it begins
-            if clock.monotonic() >= until:
+            left_s = min(left_s, patience_s())  # a shorter limit counts from when it begins
+            if left_s <= 0:
                 handing.cancel()
                 raise HandOverTooSlow(f"hand_over took longer than {patience_s():g} s")
             with suppress(TimeoutError):
-                async with timeout(clock, HOLD_S):
+                async with timeout(clock, min(HOLD_S, left_s)):
                     await asyncio.wait([handing])
+            left_s -= HOLD_S
         return handing.result()
 
 

@@ -574,10 +574,15 @@ class Singletons:
         return 4 * self._host.config.park_s
 
     async def give_up(self, limit_s: float | None = None) -> None:
-        """Stop what runs here, and start nothing more. The states become checkpoints, or are parked."""
-        limit_s = self._giving_up_s() if limit_s is None else limit_s
+        """Stop what runs here, and start nothing more. The states become checkpoints, or are parked.
+
+        Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
+        """
         self._transport.submit(self._host.close)
-        await self._until(self._host.is_idle, limit_s)
+        while before := self.running():
+            await self._until(self._host.is_idle, self._giving_up_s() if limit_s is None else limit_s)
+            if limit_s is not None or self.running() >= before:
+                return
 
     async def _until(self, done: Any, limit_s: float) -> None:
         try:

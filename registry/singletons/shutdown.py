@@ -80,8 +80,8 @@ async def _keep_state(runner: RunnerBase, instance: Instance) -> None:
         assert control is not None and control.dependents is not None
         await control.dependents.ended()
         try:
-            async with timeout(runner.host.clock, limit_s):
-                state = await control.run(partial(release, control=control))
+            work = partial(release, control=control)
+            state = await instance.run_within(work, runner.host.clock, lambda: limit_s)
             encoded = runner.host.encode_state(state, f"the result of hand_over of {runner.term!r}")
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
             handoff.log_lost_state(runner, instance, error, state)
