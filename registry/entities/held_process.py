@@ -5,11 +5,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from inspect import isawaitable
-from math import inf
 from typing import Any
 
 from quorate.core import Clock, Exit, Pid, ProcessControl, ProcessNode, sleep, timeout
 
+from .countdown import Countdown
 from .schedule import Work
 from .singleton import Singleton, finish, hand_over_now, release
 
@@ -222,17 +222,15 @@ class HeldProcess:
         the time for which the event loop is blocked.
         """
         assert self.control is not None
-        handing, left_s = self.control.submit(work), inf
+        handing, countdown = self.control.submit(work), Countdown(clock, patience_s())
         await self.control.had_turn()
         while not handing.done():
-            left_s = min(left_s, patience_s())  # a shorter limit counts from when it begins
-            if left_s <= 0:
+            # A shorter limit counts from when it begins.
+            countdown.left_s = min(countdown.left_s, patience_s())
+            if countdown.left_s <= 0:
                 handing.cancel()
                 raise HandOverTooSlow(f"hand_over took longer than {patience_s():g} s")
-            with suppress(TimeoutError):
-                async with timeout(clock, min(HOLD_S, left_s)):
-                    await asyncio.wait([handing])
-            left_s -= HOLD_S
+            await countdown.step([handing])
         return handing.result()
 
 

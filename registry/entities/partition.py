@@ -12,7 +12,6 @@ dropped. So no change is ever made twice.
 import asyncio
 import logging
 from collections.abc import Iterable
-from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from inspect import isawaitable
@@ -41,6 +40,7 @@ from quorate.registry.routing.messages import RECONCILE
 
 from .activation import Activation, Passed
 from .checkpoints import Checkpoints, require_small
+from .countdown import Countdown
 from .held_process import HandOverTooSlow
 from .singleton import Parked, Singleton, begin, gated
 from .surroundings import Surroundings
@@ -399,14 +399,15 @@ class Partition(Singleton[Left]):
         if around.gate():
             patience_s = around.patience_s()
             until = min(until, around.clock.monotonic() + (LIMITS - 1) * patience_s)
+        countdown = Countdown(around.clock, until - around.clock.monotonic())
         while self._active:
-            await self._begin_to_leave(patience_s)
+            begun = self._begin_to_leave(patience_s)
+            while not begun.done():
+                await countdown.step([begun])
             stopping = [entity.stopping for entity in self._active.values() if entity.stopping is not None]
-            with suppress(TimeoutError):
-                async with timeout(around.clock, max(0.0, until - around.clock.monotonic())):
-                    if stopping:
-                        await asyncio.wait(stopping)
-            if around.clock.monotonic() >= until:
+            while countdown.left_s > 0 and (stopping := [task for task in stopping if not task.done()]):
+                await countdown.step(stopping)
+            if self._active and countdown.left_s <= 0:
                 log.error(
                     "%d entities of %r have not stopped in time, so their states since their last checkpoints are lost",
                     len(self._active),
@@ -415,19 +416,20 @@ class Partition(Singleton[Left]):
                 break
             if self._active:  # their last tasks are ending, or they were started since
                 await sleep(around.clock, SOON_S)
+                countdown.left_s -= SOON_S
         return dict(self._left)
 
-    async def _begin_to_leave(self, limit_s: float) -> None:
-        """Have all entities stop, some in each turn of the loop."""
+    def _begin_to_leave(self, limit_s: float) -> "asyncio.Future[None]":
+        """Have all entities stop, some in each turn of the loop. The future is resolved when the last one has begun."""
 
         def leave(entity: Activation) -> None:
             if entity.stopping is None:
                 entity.stopping = self.around.task(self._leave(entity, limit_s))
 
-        begun = asyncio.Event()
+        begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.around.backlog.add(leave, self._active.values())
-        self.around.backlog.add(lambda _: begun.set(), [None])
-        await begun.wait()
+        self.around.backlog.add(begun.set_result, [None])
+        return begun
 
     async def _until_at_rest(self, limit_s: float) -> None:
         """Wait until no message is in progress, for at most `limit_s` seconds. What they wait for is passed on."""

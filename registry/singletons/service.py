@@ -24,6 +24,7 @@ from quorate.consensus import (
     StoreError,
 )
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
+from quorate.registry.entities.countdown import STEP_S
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.names.registration import Name, term_of
@@ -579,10 +580,15 @@ class Singletons:
         Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
         """
         self._transport.submit(self._host.close)
-        while before := self.running():
-            await self._until(self._host.is_idle, self._giving_up_s() if limit_s is None else limit_s)
-            if limit_s is not None or self.running() >= before:
-                return
+        if limit_s is not None:
+            await self._until(self._host.is_idle, limit_s)
+            return
+        fewest, left_s = self.running(), self._giving_up_s()
+        while fewest and left_s > 0:  # in steps, like a `Countdown`
+            await self._until(self._host.is_idle, STEP_S)
+            running = self.running()
+            left_s = self._giving_up_s() if running < fewest else left_s - STEP_S
+            fewest = min(fewest, running)
 
     async def _until(self, done: Any, limit_s: float) -> None:
         try:
