@@ -9,12 +9,15 @@ continues normally after the gate has closed. No message is lost or changes its 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol, TypeVar, overload
 
 from quorate.core.errors import CallError
 from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.ports import Clock
+from quorate.core.runtime.timers import timeout
 from quorate.core.scheduling.scheduler import Runnable
 from quorate.core.values.pid import Pid, RemoteName
 
@@ -81,7 +84,7 @@ class Controlled(Runnable, Protocol):
 
 
 class ProcessControl:
-    """The control of one `GenServer` process. Only `run` and `drain` wait; all other methods return immediately."""
+    """The control of one `GenServer` process. Only `run`, `drain` and `drained` wait."""
 
     __slots__ = (
         "_cell",
@@ -189,6 +192,22 @@ class ProcessControl:
         """
         await self.run(_nothing)
 
+    async def drained(self, clock: Clock, limit_s: float, *, concurrent: bool = False) -> bool:
+        """Like `drain`, but returns False after `limit_s` seconds, unless the process is only waiting in the run queue.
+
+        With `concurrent`, reentrant calls may still be in progress.
+        """
+        done = self.submit(_nothing, concurrent=concurrent)
+        try:
+            with suppress(TimeoutError):
+                async with timeout(clock, limit_s):
+                    await asyncio.wait([done])
+            if not done.done():
+                await self._cell.kernel.scheduler.caught_up()
+            return done.done() and done.result() is None
+        finally:
+            done.cancel()
+
     @property
     def reentrant_calls(self) -> int:
         """The number of reentrant calls in progress."""
@@ -250,10 +269,6 @@ class ProcessControl:
         if the process exits first. There is no timeout.
         """
         return await self.submit(function, concurrent=concurrent)
-
-    def had_turn(self) -> "asyncio.Future[None]":
-        """A future that is resolved when the process no longer waits behind those that are ready to run now."""
-        return self._cell.kernel.scheduler.caught_up()
 
     def submit(self, function: Callable[[Any], Any], *, concurrent: bool = False) -> "asyncio.Future[Any]":
         """As `run`, but returns a future instead of waiting. Raises `CalleeExited` if the process has already exited."""

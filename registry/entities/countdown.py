@@ -9,24 +9,27 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from quorate.core import Clock, timeout
+from quorate.core import ProcessNode, timeout
 
 STEP_S = 0.1
 
 
 class Countdown:
-    """Counts `left_s` down in short steps. A step that ends late counts as if it had ended in time."""
+    """Counts `left_s` down in short steps. In each, all processes that are ready get a turn, however long that takes."""
 
-    __slots__ = ("_clock", "left_s")
+    __slots__ = ("_node", "left_s")
 
-    def __init__(self, clock: Clock, left_s: float) -> None:
-        self._clock = clock
+    def __init__(self, node: ProcessNode, left_s: float) -> None:
+        self._node = node
         self.left_s = left_s
 
     async def step(self, futures: Collection["asyncio.Future[Any]"]) -> None:
         """Wait until all `futures` are done, for at most one step."""
-        began = self._clock.monotonic()
-        with suppress(TimeoutError):
-            async with timeout(self._clock, STEP_S):
-                await asyncio.wait(futures)
-        self.left_s -= min(STEP_S, self._clock.monotonic() - began)
+        clock = self._node.runtime.clock
+        began = clock.monotonic()
+        await self._node.kernel.scheduler.caught_up()
+        if not all(future.done() for future in futures):
+            with suppress(TimeoutError):
+                async with timeout(clock, STEP_S):
+                    await asyncio.wait(futures)
+        self.left_s -= min(STEP_S, clock.monotonic() - began)

@@ -4,14 +4,13 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from inspect import isawaitable
 from typing import Any
 
-from quorate.core import Clock, Exit, Pid, ProcessControl, ProcessNode, sleep, timeout
+from quorate.core import Clock, Pid, ProcessControl, ProcessNode, sleep, timeout
 
 from .countdown import Countdown
 from .schedule import Work
-from .singleton import Singleton, finish, hand_over_now, release
+from .singleton import Singleton, release
 
 HOLD_S = 0.1  # while reentrant calls are in progress, other messages are held for this long ...
 OPEN_S = 0.9  # ... and then handled for this long
@@ -61,7 +60,7 @@ class HeldProcess:
                 if not await self._jobs_done(clock, lambda: began + patience_s(), wanted, stops=stops):
                     return False
                 self._hold_messages(clock)
-                if control.at_rest or await self._drained(
+                if control.at_rest or await control.drained(
                     clock, HOLD_S if control.reentrant_calls else OPEN_S
                 ):
                     return True
@@ -73,19 +72,10 @@ class HeldProcess:
                     control.release()
                     await sleep(clock, OPEN_S)
                 elif work is not None:
-                    await self._drained(clock, OPEN_S)
+                    await control.drained(clock, OPEN_S)
             return True
         finally:
             self.draining = False
-
-    async def _drained(self, clock: Clock, limit_s: float) -> bool:
-        """Wait until no message is in progress. Returns False if that takes too long."""
-        assert self.control is not None
-        with suppress(TimeoutError):
-            async with timeout(clock, limit_s):
-                await self.control.drain()
-            return True
-        return False
 
     async def _jobs_done(
         self, clock: Clock, until: Callable[[], float], wanted: Callable[[], bool], *, stops: bool = False
@@ -143,13 +133,10 @@ class HeldProcess:
         """
         assert self.control is not None
         self._hold_messages(clock)
-        while True:
-            with suppress(TimeoutError):
-                async with timeout(clock, HOLD_S):
-                    await self.control.run(lambda server: None, concurrent=True)
-                return True
+        while not await self.control.drained(clock, HOLD_S, concurrent=True):
             if clock.monotonic() >= self._held_at + patience_s():
                 return False
+        return True
 
     def _hold_messages(self, clock: Clock) -> None:
         assert self.control is not None
@@ -185,45 +172,20 @@ class HeldProcess:
         control.set_gate(lambda: False)
         control.interrupt()
         try:
-            async with timeout(node.runtime.clock, limit_s):
-                await control.drain()
-        except TimeoutError:
-            return False
+            return await control.drained(node.runtime.clock, limit_s)
         finally:
             control.set_gate(gate)
-        return True
 
-    async def hand_over(self, clock: Clock, patience_s: Callable[[], float]) -> object:
-        """Return the result of the singleton's `hand_over`.
+    async def hand_over(self, node: ProcessNode, patience_s: Callable[[], float]) -> object:
+        """Stop what the singleton has started, and return the result of its `hand_over`.
 
-        Raises what `hand_over` raises, and `HandOverTooSlow` after `patience_s()` seconds.
+        Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
         control = self.control
         assert control is not None and control.dependents is not None
-        work: Callable[[Singleton[Any]], object] = partial(release, control=control)
-        if control.at_rest and not control.dependents:  # thousands may have to stop in a few seconds
-            try:
-                result = control.run_now(partial(hand_over_now, control=control))
-            except (Exit, asyncio.CancelledError, StopIteration) as error:
-                work = partial(_raise, error)  # in the process, where it has the right effect
-            else:
-                if not isawaitable(result) and not control.dependents:
-                    control.dependents.end()  # there are none, but none may begin from now on, either
-                    return result
-                work = partial(finish, result=result, control=control)
-        return await self.run_within(work, clock, patience_s)
-
-    async def run_within(
-        self, work: Callable[[Singleton[Any]], object], clock: Clock, patience_s: Callable[[], float]
-    ) -> object:
-        """Run `work`, which hands the state over, in the process. Raises `HandOverTooSlow` after `patience_s()` seconds.
-
-        Thousands of processes may do this at the same time. So the time in the run queue does not count, and neither does
-        the time for which the event loop is blocked.
-        """
-        assert self.control is not None
-        handing, countdown = self.control.submit(work), Countdown(clock, patience_s())
-        await self.control.had_turn()
+        # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
+        await control.dependents.ended()
+        handing, countdown = control.submit(partial(release, control=control)), Countdown(node, patience_s())
         while not handing.done():
             # A shorter limit counts from when it begins.
             countdown.left_s = min(countdown.left_s, patience_s())
@@ -232,7 +194,3 @@ class HeldProcess:
                 raise HandOverTooSlow(f"hand_over took longer than {patience_s():g} s")
             await countdown.step([handing])
         return handing.result()
-
-
-def _raise(error: BaseException, server: object) -> None:
-    raise error

@@ -298,7 +298,7 @@ class Partition(Singleton[Left]):
             await entity.break_off(around.node, around.gate, hold_s)
         if not entity.begun:
             return None
-        return await entity.hand_over(around.clock, lambda: limit_s)
+        return await entity.hand_over(around.node, lambda: limit_s)
 
     def _encoded(self, entity: Activation, state: object) -> bytes | None:
         if state is None:
@@ -399,7 +399,7 @@ class Partition(Singleton[Left]):
         if around.gate():
             patience_s = around.patience_s()
             until = min(until, around.clock.monotonic() + (LIMITS - 1) * patience_s)
-        countdown = Countdown(around.clock, until - around.clock.monotonic())
+        countdown = Countdown(around.node, until - around.clock.monotonic())
         while self._active:
             begun = self._begin_to_leave(patience_s)
             while not begun.done():
@@ -416,6 +416,7 @@ class Partition(Singleton[Left]):
                 break
             if self._active:  # their last tasks are ending, or they were started since
                 await sleep(around.clock, SOON_S)
+                await around.node.kernel.scheduler.caught_up()
                 countdown.left_s -= SOON_S
         return dict(self._left)
 

@@ -273,19 +273,8 @@ async def release(server: Singleton[Any], control: ProcessControl) -> object:
     """Stop everything that the singleton has started, then call `hand_over`."""
     assert control.dependents is not None
     await control.dependents.ended()
-    return await finish(server, hand_over_now(server, control), control)
-
-
-def hand_over_now(server: Singleton[Any], control: ProcessControl) -> object:
-    """Call `hand_over`. Its result may have to be awaited: see `finish`."""
-    assert control.dependents is not None
     control.dependents.exempt()
-    return server.hand_over()
-
-
-async def finish(server: Singleton[Any], result: object, control: ProcessControl) -> object:
-    """Wait for the result of `hand_over`, and stop what that has started."""
-    assert control.dependents is not None
+    result = server.hand_over()
     state = await result if isawaitable(result) else result
     await control.dependents.ended()
     return state

@@ -130,7 +130,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
         return False
     instance.check_use()
     try:
-        state = await instance.hand_over(host.clock, runner.handing_s)
+        state = await instance.hand_over(host.node, runner.handing_s)
     except CalleeExited:
         return False
     except Exception as error:

@@ -581,10 +581,10 @@ class Singletons:
         """
         self._transport.submit(self._host.close)
         if limit_s is not None:
-            await self._until(self._host.is_idle, limit_s)
-            return
+            return await self._until(self._host.is_idle, limit_s)
         fewest, left_s = self.running(), self._giving_up_s()
         while fewest and left_s > 0:  # in steps, like a `Countdown`
+            await self._node.kernel.scheduler.caught_up()
             await self._until(self._host.is_idle, STEP_S)
             running = self.running()
             left_s = self._giving_up_s() if running < fewest else left_s - STEP_S

@@ -8,11 +8,11 @@ has to pass on what is parked there before it stops.
 import asyncio
 import logging
 from contextlib import suppress
-from functools import partial
+from math import ceil
 
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, DecodeError, TooLarge, sleep, timeout
-from quorate.registry.entities.singleton import release
+from quorate.registry.entities.countdown import STEP_S
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import OwnerRecord
@@ -71,17 +71,16 @@ async def _keep_state(runner: RunnerBase, instance: Instance) -> None:
     if runner.records.awaits_state(instance):
         return
     limit_s = runner.host.config.park_s * runner.limits
-    with suppress(TimeoutError):  # a `hand_over` that has begun for a move returns the state
-        async with timeout(runner.host.clock, limit_s), instance.handing_over():
-            pass
+    # A `hand_over` that has begun for a move returns the state. In steps, like its own `Countdown`.
+    for _ in range(ceil(limit_s / STEP_S)):
+        with suppress(TimeoutError):
+            async with timeout(runner.host.clock, STEP_S), instance.handing_over():
+                break
+        await runner.host.kernel.scheduler.caught_up()
     encoded, state = instance.saving or instance.encoded, None
     if encoded is None:
-        control = instance.control
-        assert control is not None and control.dependents is not None
-        await control.dependents.ended()
         try:
-            work = partial(release, control=control)
-            state = await instance.run_within(work, runner.host.clock, lambda: limit_s)
+            state = await instance.hand_over(runner.host.node, lambda: limit_s)
             encoded = runner.host.encode_state(state, f"the result of hand_over of {runner.term!r}")
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
             handoff.log_lost_state(runner, instance, error, state)

@@ -298,7 +298,7 @@ class HeldProcess:
         self.held = False
         self.used = self.at_rest = False
         self.reentrant_calls = 0
-        self.dependents = SimpleNamespace(used=False)
+        self.dependents = SimpleNamespace(used=False, ended=self.drain)
 
     def hold(self) -> None:
         self.held = True
@@ -308,6 +308,9 @@ class HeldProcess:
 
     async def drain(self) -> None:
         pass
+
+    async def drained(self, clock: object, limit_s: float) -> bool:
+        return True
 
     def submit(self, function: object) -> "asyncio.Future[str]":
         handed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -322,6 +325,7 @@ def a_singleton_that_has_handed_over_handles_nothing() -> bool:
         async with ProcessWorldOf() as world:
             host = SimpleNamespace(
                 clock=world.clock,
+                node=world.node,
                 now=world.clock.monotonic,
                 config=SimpleNamespace(drain_s=1.0),
                 encode_state=lambda value, what: b"state",
