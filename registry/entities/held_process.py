@@ -3,33 +3,49 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass
 from typing import Any
 
-from quorate.core import Clock, Pid, ProcessControl, ProcessNode, sleep, timeout
+from quorate.core import Clock, EncodeError, Pid, ProcessControl, ProcessNode, sleep, timeout
 
-from .countdown import Countdown
+from .pacer import Countdown, Pacer
 from .schedule import Work
 from .singleton import Singleton, release
 
 HOLD_S = 0.1  # while reentrant calls are in progress, other messages are held for this long ...
 OPEN_S = 0.9  # ... and then handled for this long
+LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
 
 
 class HandOverTooSlow(TimeoutError):
     """It has not returned yet."""
 
 
+@dataclass(frozen=True, slots=True)
+class Handed:
+    """What `hand_over` has returned, and the result of encoding it."""
+
+    state: object
+    outcome: bytes | EncodeError
+
+    def encoded(self) -> bytes:
+        """Raises `EncodeError`."""
+        if isinstance(self.outcome, EncodeError):
+            raise self.outcome
+        return self.outcome
+
+
 class HeldProcess:
     """The process of a singleton or an entity, once it has started."""
 
-    __slots__ = ("_held_at", "control", "draining", "server")
+    __slots__ = ("_handing", "_held_at", "control", "draining", "server")
 
     def __init__(self) -> None:
         self.server: Singleton[Any] | None = None
         self.control: ProcessControl | None = None
         self.draining = False  # it hands over as soon as the message in progress is done
         self._held_at = 0.0  # since when no further message begins
+        self._handing: asyncio.Future[Handed] | None = None  # while `hand_over` runs
 
     @property
     def pid(self) -> Pid | None:
@@ -176,21 +192,36 @@ class HeldProcess:
         finally:
             control.set_gate(gate)
 
-    async def hand_over(self, node: ProcessNode, patience_s: Callable[[], float]) -> object:
-        """Stop what the singleton has started, and return the result of its `hand_over`.
+    async def hand_over(
+        self, pacer: Pacer, patience_s: Callable[[], float], encode: Callable[[object], bytes]
+    ) -> Handed:
+        """Stop what the singleton has started, call its `hand_over`, and `encode` the result.
 
+        If `hand_over` is running already, wait for that call, because a second one may find the state given away.
         Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
         control = self.control
         assert control is not None and control.dependents is not None
-        # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
-        await control.dependents.ended()
-        handing, countdown = control.submit(partial(release, control=control)), Countdown(node, patience_s())
-        while not handing.done():
-            # A shorter limit counts from when it begins.
-            countdown.left_s = min(countdown.left_s, patience_s())
-            if countdown.left_s <= 0:
-                handing.cancel()
-                raise HandOverTooSlow(f"hand_over took longer than {patience_s():g} s")
-            await countdown.step([handing])
+        if self._handing is None:
+            # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
+            await control.dependents.ended()
+
+        async def hand(server: Singleton[Any]) -> Handed:
+            state = await release(server, control)
+            try:
+                return Handed(state, encode(state))
+            except EncodeError as error:
+                return Handed(state, error)
+
+        countdown = Countdown(pacer, patience_s())
+        handing = self._handing or control.submit(lambda server: pacer.paced(hand(server), countdown))
+        self._handing = handing
+        try:
+            while not handing.done() and countdown.left_s > 0:
+                await countdown.wait(handing, LOOK_S)
+                countdown.shorten(patience_s())
+        finally:
+            self._handing = None
+        if handing.cancel() or handing.cancelled():
+            raise HandOverTooSlow(f"hand_over took longer than {patience_s():g} s")
         return handing.result()

@@ -40,8 +40,8 @@ from quorate.registry.routing.messages import RECONCILE
 
 from .activation import Activation, Passed
 from .checkpoints import Checkpoints, require_small
-from .countdown import Countdown
-from .held_process import HandOverTooSlow
+from .held_process import Handed, HandOverTooSlow
+from .pacer import Countdown
 from .singleton import Parked, Singleton, begin, gated
 from .surroundings import Surroundings
 
@@ -54,7 +54,9 @@ STOPPED_AT_ONCE = 50
 SAVED_AT_ONCE = 50
 SOON_S = 0.02  # how often to look whether something has ended
 RETRY_S = 0.2
-LIMITS = 2.7  # time limits of `hand_over` that the partition may take for its own; its caller allows 3
+LIMITS = (
+    1.7  # time limits of `hand_over` to stop all entities, after one for their messages; the caller allows 3
+)
 SHORT_PART = 0.25  # of a time limit: to hold an entity for its `hand_over`, and to save its state afterwards
 
 Left = dict[bytes, list[Any]]
@@ -231,7 +233,7 @@ class Partition(Singleton[Left]):
 
     async def _save_idle(self, entity: Activation) -> None:
         try:
-            state = await self._state_of(entity, self.around.patience_s())
+            handed = await self._state_of(entity, self.around.patience_s())
         except CalleeExited:
             return
         except Exception as error:
@@ -247,25 +249,25 @@ class Partition(Singleton[Left]):
                 self._end(entity)
             return
         try:
-            data = self._encoded(entity, state)
+            data = self._encoded(entity, handed)
             if not self.checkpoints.has(entity.saved, data):
                 await self.checkpoints.save(entity.key, entity.saved, data)
         except (ClaimLost, StoreError, EncodeError, TooLarge) as error:
             if self.around.gate():
-                await self._take_back(entity, state, error)
+                await self._take_back(entity, handed, error)
                 return
             if isinstance(error, EncodeError | TooLarge):
                 self._lost(entity, error)
             else:
-                self._leave_state(entity, self._encoded(entity, state))
+                self._leave_state(entity, self._encoded(entity, handed))
         self._end(entity)
 
-    async def _take_back(self, entity: Activation, state: object, why: Exception) -> None:
+    async def _take_back(self, entity: Activation, handed: Handed, why: Exception) -> None:
         """An idle entity goes on, because its state cannot be saved."""
         log.warning("%s is idle, but goes on, because its state is not saved: %s", self._name(entity), why)
         assert entity.control is not None
         try:
-            await entity.control.run(partial(begin, state=state, control=entity.control))
+            await entity.control.run(partial(begin, state=handed.state, control=entity.control))
         except CalleeExited:
             return
         except Exception as error:
@@ -273,7 +275,7 @@ class Partition(Singleton[Left]):
                 "%s does not go on: it starts again with the next message", self._name(entity), exc_info=error
             )
             try:
-                self._leave_state(entity, self._encoded(entity, state))
+                self._leave_state(entity, self._encoded(entity, handed))
             except (EncodeError, TooLarge) as lost:
                 self._lost(entity, lost)
             self._end(entity)
@@ -288,7 +290,7 @@ class Partition(Singleton[Left]):
     def _leave_state(self, entity: Activation, data: bytes | None) -> None:
         self._left[entity.key] = self.checkpoints.left(entity.saved, data)
 
-    async def _state_of(self, entity: Activation, limit_s: float) -> object:
+    async def _state_of(self, entity: Activation, limit_s: float) -> Handed:
         """Have an entity hand its state over, if it has begun. That may take `limit_s` seconds. Raises what `hand_over` raises."""
         around, control, hold_s = self.around, entity.control, limit_s * SHORT_PART
         assert control is not None
@@ -297,13 +299,16 @@ class Partition(Singleton[Left]):
         if not await entity.hold(around.clock, lambda: hold_s, lambda: True):
             await entity.break_off(around.node, around.gate, hold_s)
         if not entity.begun:
-            return None
-        return await entity.hand_over(around.node, lambda: limit_s)
+            return Handed(None, b"")
+        what = f"the result of hand_over of {self._name(entity)}"
+        return await entity.hand_over(
+            around.pacer, lambda: limit_s, lambda state: around.encode_state(state, what)
+        )
 
-    def _encoded(self, entity: Activation, state: object) -> bytes | None:
-        if state is None:
+    def _encoded(self, entity: Activation, handed: Handed) -> bytes | None:
+        if handed.state is None:
             return None
-        data = self.around.encode_state(state, f"the result of hand_over of {self._name(entity)}")
+        data = handed.encoded()
         require_small(entity.key, data)
         return data
 
@@ -390,7 +395,6 @@ class Partition(Singleton[Left]):
         """
         around = self.around
         patience_s = around.patience_s() if around.gate() else around.park_s
-        until = around.clock.monotonic() + LIMITS * patience_s
         self._open = False
         if self._timer is not None:
             self._timer.cancel()
@@ -398,15 +402,12 @@ class Partition(Singleton[Left]):
         await self._until_at_rest(patience_s)
         if around.gate():
             patience_s = around.patience_s()
-            until = min(until, around.clock.monotonic() + (LIMITS - 1) * patience_s)
-        countdown = Countdown(around.node, until - around.clock.monotonic())
+        cleanup_s = around.node.kernel.config.exit_deadline_s  # for what the entities have started
+        countdown = Countdown(around.pacer, LIMITS * patience_s + cleanup_s)
         while self._active:
-            begun = self._begin_to_leave(patience_s)
-            while not begun.done():
-                await countdown.step([begun])
-            stopping = [entity.stopping for entity in self._active.values() if entity.stopping is not None]
-            while countdown.left_s > 0 and (stopping := [task for task in stopping if not task.done()]):
-                await countdown.step(stopping)
+            await asyncio.wait([self._begin_to_leave(patience_s)])
+            for task in [entity.stopping for entity in self._active.values() if entity.stopping is not None]:
+                await countdown.wait(task)
             if self._active and countdown.left_s <= 0:
                 log.error(
                     "%d entities of %r have not stopped in time, so their states since their last checkpoints are lost",
@@ -416,8 +417,6 @@ class Partition(Singleton[Left]):
                 break
             if self._active:  # their last tasks are ending, or they were started since
                 await sleep(around.clock, SOON_S)
-                await around.node.kernel.scheduler.caught_up()
-                countdown.left_s -= SOON_S
         return dict(self._left)
 
     def _begin_to_leave(self, limit_s: float) -> "asyncio.Future[None]":
@@ -445,9 +444,9 @@ class Partition(Singleton[Left]):
     async def _leave(self, entity: Activation, limit_s: float) -> None:
         """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""
         try:
-            state = await self._state_of(entity, limit_s)
+            handed = await self._state_of(entity, limit_s)
             if entity.begun:
-                data = self._encoded(entity, state)
+                data = self._encoded(entity, handed)
                 if not self.checkpoints.has(entity.saved, data) and not await self._is_saved(
                     entity, data, limit_s * SHORT_PART
                 ):

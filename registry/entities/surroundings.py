@@ -11,6 +11,7 @@ from quorate.registry.backlog import Backlog
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 
+from .pacer import Pacer
 from .singleton import Singleton
 
 
@@ -29,6 +30,7 @@ class Surroundings:
     patience_s: Callable[[], float]
     park_s: float
     backlog: Backlog
+    pacer: Pacer
     task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
     encode_state: Callable[[object, str], bytes]
     decode_state: Callable[[bytes], object]

@@ -10,6 +10,7 @@ from typing import Any
 from quorate.consensus import Store, StoreError
 from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, TooLarge
 from quorate.registry.backlog import Backlog
+from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
@@ -67,6 +68,7 @@ class HostContext:
         self.ref = ref
         self.entity_ref = entity_ref
         self.entity_backlog = Backlog(self.clock)  # of entities to stop
+        self.pacer = Pacer(node)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that have not started yet."""
         self.in_hand: set[tuple[bytes, int]] = set()

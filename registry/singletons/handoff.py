@@ -130,7 +130,9 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
         return False
     instance.check_use()
     try:
-        state = await instance.hand_over(host.node, runner.handing_s)
+        handed = await instance.hand_over(
+            host.pacer, lambda: runner.handing_s(runner.patience_s()), runner.encode_handed
+        )
     except CalleeExited:
         return False
     except Exception as error:
@@ -139,18 +141,17 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
         )
         host.node.kernel.stop_process(control.pid, error)
         return False
+    instance.state, instance.handed = handed.state, True
     try:
-        instance.encoded = host.encode_state(state, f"the result of hand_over of {runner.term!r}")
+        instance.encoded = handed.encoded()
     except EncodeError as error:
         log.error(
             "the singleton %r was not handed over, because its state cannot be encoded: %s",
             runner.term,
             error,
         )
-        instance.state, instance.handed = state, True
         host.transport.submit(_not_encodable, runner, instance, attempt, error)
         return False
-    instance.state, instance.handed = state, True
     return True
 
 

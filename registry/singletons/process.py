@@ -84,6 +84,7 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
                 runner.patience_s,
                 host.config.park_s,
                 host.entity_backlog,
+                host.pacer,
                 host.transport.task,
                 host.encode_state,
                 host.decode_state,

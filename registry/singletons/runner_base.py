@@ -137,14 +137,15 @@ class RunnerBase:
         """How long a message in progress, or `hand_over`, may take. There is less time when the node stops."""
         return self.host.config.park_s if self.machine.closing else self.host.config.drain_s
 
-    @property
-    def limits(self) -> int:
-        """How many time limits `hand_over` may take. A partition has to wait for its entities first."""
-        return 3 if isinstance(self.term, PartitionName) else 1
+    def handing_s(self, patience_s: float) -> float:
+        """How long `hand_over` may take. A partition has to wait for its entities first, and for what they have started."""
+        if isinstance(self.term, PartitionName):
+            return 3 * patience_s + self.host.kernel.config.exit_deadline_s
+        return patience_s
 
-    def handing_s(self) -> float:
-        """How long `hand_over` may take."""
-        return self.patience_s() * self.limits
+    def encode_handed(self, state: object) -> bytes:
+        """Encode the result of `hand_over`. Raises `EncodeError`."""
+        return self.host.encode_state(state, f"the result of hand_over of {self.term!r}")
 
     def handled(self, number: int, value: object, error: Exception | None) -> None:
         """The process has handled a message: reply to the caller, if there is one."""

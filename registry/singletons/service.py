@@ -24,7 +24,7 @@ from quorate.consensus import (
     StoreError,
 )
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
-from quorate.registry.entities.countdown import STEP_S
+from quorate.registry.entities.pacer import STEP_S, Countdown
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.names.registration import Name, term_of
@@ -571,8 +571,8 @@ class Singletons:
         return not owned or any(member.takes(kind) for kind in kinds for member in others)
 
     def _giving_up_s(self) -> float:
-        """Jobs, a message in progress and `hand_over` may take `park_s` seconds each, and the store needs some time too."""
-        return 4 * self._host.config.park_s
+        """The time for jobs, a message in progress, `hand_over` and the store, and for tasks to clean up."""
+        return 4 * self._host.config.park_s + self._node.kernel.config.exit_deadline_s
 
     async def give_up(self, limit_s: float | None = None) -> None:
         """Stop what runs here, and start nothing more. The states become checkpoints, or are parked.
@@ -582,15 +582,17 @@ class Singletons:
         self._transport.submit(self._host.close)
         if limit_s is not None:
             return await self._until(self._host.is_idle, limit_s)
-        fewest, left_s = self.running(), self._giving_up_s()
-        while fewest and left_s > 0:  # in steps, like a `Countdown`
-            await self._node.kernel.scheduler.caught_up()
-            await self._until(self._host.is_idle, STEP_S)
-            running = self.running()
-            left_s = self._giving_up_s() if running < fewest else left_s - STEP_S
-            fewest = min(fewest, running)
+        idle = asyncio.ensure_future(self._until(self._host.is_idle, None))
+        fewest, countdown = self.running(), Countdown(self._host.pacer, self._giving_up_s())
+        try:
+            while not idle.done() and countdown.left_s > 0:
+                await countdown.wait(idle, STEP_S)
+                if (running := self.running()) < fewest:
+                    fewest, countdown = running, Countdown(self._host.pacer, self._giving_up_s())
+        finally:
+            idle.cancel()
 
-    async def _until(self, done: Any, limit_s: float) -> None:
+    async def _until(self, done: Any, limit_s: float | None) -> None:
         try:
             async with timeout(self._clock, limit_s):
                 while not done():

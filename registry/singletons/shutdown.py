@@ -8,11 +8,9 @@ has to pass on what is parked there before it stops.
 import asyncio
 import logging
 from contextlib import suppress
-from math import ceil
 
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, DecodeError, TooLarge, sleep, timeout
-from quorate.registry.entities.countdown import STEP_S
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import OwnerRecord
@@ -70,18 +68,16 @@ async def _keep_state(runner: RunnerBase, instance: Instance) -> None:
     instance.check_use()
     if runner.records.awaits_state(instance):
         return
-    limit_s = runner.host.config.park_s * runner.limits
-    # A `hand_over` that has begun for a move returns the state. In steps, like its own `Countdown`.
-    for _ in range(ceil(limit_s / STEP_S)):
-        with suppress(TimeoutError):
-            async with timeout(runner.host.clock, STEP_S), instance.handing_over():
-                break
-        await runner.host.kernel.scheduler.caught_up()
+    limit_s = runner.handing_s(runner.host.config.park_s)
+    with suppress(TimeoutError):  # a move may be taking the state, or giving it back
+        async with timeout(runner.host.clock, limit_s), instance.handing_over():
+            pass
     encoded, state = instance.saving or instance.encoded, None
     if encoded is None:
         try:
-            state = await instance.hand_over(runner.host.node, lambda: limit_s)
-            encoded = runner.host.encode_state(state, f"the result of hand_over of {runner.term!r}")
+            handed = await instance.hand_over(runner.host.pacer, lambda: limit_s, runner.encode_handed)
+            state = handed.state
+            encoded = handed.encoded()
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
             handoff.log_lost_state(runner, instance, error, state)
             return

@@ -30,6 +30,8 @@ from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim, Registry
+from quorate.registry.entities.held_process import Handed
+from quorate.registry.entities.pacer import Pacer
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.singletons import handoff
@@ -312,9 +314,9 @@ class HeldProcess:
     async def drained(self, clock: object, limit_s: float) -> bool:
         return True
 
-    def submit(self, function: object) -> "asyncio.Future[str]":
-        handed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        handed.set_result("state")
+    def submit(self, function: object) -> "asyncio.Future[Handed]":
+        handed: asyncio.Future[Handed] = asyncio.get_running_loop().create_future()
+        handed.set_result(Handed("state", b"state"))
         return handed
 
 
@@ -325,10 +327,9 @@ def a_singleton_that_has_handed_over_handles_nothing() -> bool:
         async with ProcessWorldOf() as world:
             host = SimpleNamespace(
                 clock=world.clock,
-                node=world.node,
                 now=world.clock.monotonic,
                 config=SimpleNamespace(drain_s=1.0),
-                encode_state=lambda value, what: b"state",
+                pacer=Pacer(await world.node("pacing@host:1")),
             )
             runner = object.__new__(SingletonRunner)  # of which nothing but these is looked at
             runner.host, runner.term = cast(Host, host), "name"

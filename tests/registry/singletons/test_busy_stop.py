@@ -10,9 +10,16 @@ from quorate.core import start_held
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.loop import SimLoop
 from quorate.registry import Name
+from quorate.registry.singletons.context import HostContext
 from tests.registry.singletons.test_outages import Plain
 
 COUNT = 400
+
+
+def compute(seconds: float) -> None:
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, SimLoop)
+    loop.spend(seconds)
 
 
 class Costly(Plain):
@@ -24,9 +31,7 @@ class Costly(Plain):
         await asyncio.sleep(2)
 
     def hand_over(self) -> int:
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, SimLoop)
-        loop.spend(self.cost_s)
+        compute(self.cost_s)
         return self.n
 
 
@@ -41,21 +46,29 @@ class Entity(Costly):
     """Runs in a partition."""
 
 
-async def add_to_all(sim: Simulation, kind: type[Costly]) -> Counter[int]:
+class Waiting(Costly):
+    """Waits for a moment, and computes afterwards."""
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        await asyncio.sleep(0.01)
+        return super().hand_over()
+
+
+async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) -> Counter[int]:
     async def add(number: int) -> int:
         node = sim.node("n1")
         ref = (
             node.entity(kind, number)
-            if kind is Entity
+            if issubclass(kind, Entity)
             else await node.singletons.get(Name(kind, number), timeout_s=100)
         )
-        count = await ref.within(100).call(Costly.add, 1)
+        total = await ref.within(100).call(Costly.add, 1)
         if number % 5 == 0:  # some have a message in progress, and more waiting
             for _ in range(5):
                 ref.cast(Costly.nap)
-        return count
+        return total
 
-    return Counter(await asyncio.gather(*(sim.start("n1", add(number)) for number in range(COUNT))))
+    return Counter(await asyncio.gather(*(sim.start("n1", add(number)) for number in range(count))))
 
 
 @pytest.mark.parametrize("kind", [Costly, Working, Entity])
@@ -78,11 +91,23 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
     simulate(main)
 
 
-@pytest.mark.parametrize("kind", [Costly, Working, Entity])
+@pytest.mark.parametrize(
+    ("kind", "costly"),
+    [(kind, "hand_over") for kind in (Costly, Working, Waiting, Entity)]
+    + [(kind, "encoding") for kind in (Costly, Entity)],
+)
 def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
-    kind: type[Costly], monkeypatch: pytest.MonkeyPatch
+    kind: type[Costly], costly: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Costly, "cost_s", 0.05)
+    encode_state = HostContext.encode_state
+
+    def encode_slowly(host: HostContext, state: object, what: str) -> bytes:
+        compute(0.15 if type(state) is int else 0.0)  # not that of a partition
+        return encode_state(host, state, what)
+
+    monkeypatch.setattr(Costly, "cost_s", 0.05 if costly == "hand_over" else 0.0)
+    if costly == "encoding":
+        monkeypatch.setattr(HostContext, "encode_state", encode_slowly)
 
     async def main() -> None:
         async with Simulation(nodes=3, exports=[kind]) as sim:
@@ -95,14 +120,104 @@ def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
     simulate(main)
 
 
+class Yielding(Costly):
+    """Computes in short steps, and lets the loop run in between."""
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        for _ in range(250):
+            compute(0.002)
+            await asyncio.sleep(0)
+        return self.n
+
+
+class YieldingEntity(Yielding, Entity):
+    """Runs in a partition."""
+
+
+class Cleaning(Costly):
+    """Needs nearly all of its time to clean up, and then again to hand over."""
+
+    async def run(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(4.5)
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        await asyncio.sleep(4.5)
+        return self.n
+
+
+class CleaningEntity(Cleaning, Entity):
+    """Runs in a partition."""
+
+
+class Endless(Costly):
+    """Never stops computing."""
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        while True:
+            compute(0.05)
+            await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "count", "total"),
+    [(Yielding, 60, 2), (YieldingEntity, 60, 2), (Cleaning, 2, 2), (CleaningEntity, 2, 2), (Endless, 3, 1)],
+)
+def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
+    kind: type[Costly], count: int, total: int
+) -> None:
+    async def main() -> None:
+        async with Simulation(nodes=1, exports=[kind]) as sim:
+            await add_to_all(sim, kind, count)
+            await sim.run_for(10)
+            await sim.stop("n1", drain_s=None)
+            sim.restart("n1")
+            await sim.up("n1")
+            assert await add_to_all(sim, kind, count) == {total: count}
+
+    simulate(main)
+
+
+class Slow(Plain):
+    """Needs 10 s to hand over, and keeps nothing."""
+
+    async def put(self, n: int) -> None:
+        await self.checkpoint(n)
+        self.n = n
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        state, self.n = self.n, 0
+        await asyncio.sleep(10 if state else 0)
+        return state
+
+
+def test_hand_over_is_not_called_again_if_the_session_ends_during_a_move() -> None:
+    async def main() -> None:
+        async with Simulation(nodes=3, exports=[Slow]) as sim:
+            await sim.run_for(2)
+            owner, other = sim.node("n1"), sim.node("n2")
+            await sim.start("n1", owner.singletons.get(Name(Slow, "x"), pin=owner.name))
+            ref = await sim.start("n2", other.singleton(Name(Slow, "x")))
+            await sim.start("n2", ref.call(Slow.put, 100))
+            await sim.start("n2", other.singletons.move("x", other.name))
+            await sim.run_for(0.5)
+            sim.isolate("n1")
+            await sim.run_for(20)
+            sim.heal()
+            await sim.run_for(30)
+            assert await sim.start("n2", ref.call(Slow.add, 0)) == 100
+
+    simulate(main)
+
+
 class Emptying(Plain):
     """Keeps nothing of what it hands over."""
 
     async def hand_over(self) -> int:  # type: ignore[override]
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, SimLoop)
         for _ in range(20):
-            loop.spend(0.1)
+            compute(0.1)
             await asyncio.sleep(0)
         state, self.n = self.n, 0
         return state
