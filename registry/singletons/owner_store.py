@@ -56,7 +56,7 @@ from quorate.registry.records.singleton_records import (
 )
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .instance import Instance
+from .instance import NOT_KNOWN, Instance
 
 Answer = tuple[OwnerRecord | None, int]
 
@@ -308,6 +308,8 @@ class OwnerStore:
         key, put = CHECKPOINTS + self._name, self._put_checkpoint(instance.fence, data)
         before, instance.in_doubt = instance.in_doubt, data
         instance.in_doubt_holds = holds
+        if instance.shared is not None and len(holds) < len(instance.holds):
+            instance.shared = NOT_KNOWN  # the next owner may begin with this checkpoint, which lacks a merge
         try:
             while True:
                 guard = [self._owned(instance.fence), unchanged(key, revision_of(instance.checkpoint))]

@@ -89,6 +89,40 @@ def test_an_earlier_checkpoint_does_not_count_as_containing_a_merge(earlier: str
     run(main(), allow_unhandled=True)
 
 
+def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had_to_wait() -> None:
+    async def main() -> None:
+        async with singles() as cluster:
+            await cluster["a"].get(Name(Ledger, "x"), pin=cluster.full("a"))
+            await cluster.runs_on("x", "a")
+            await add(cluster, Ledger, 1)
+            cluster.cut_off("a")
+            await cluster["c"].move("x", cluster.full("b"))
+            await cluster.runs_on("x", "b")
+            await add(cluster, Ledger, 10)
+            (runner,) = cluster["b"]._host.runners.values()
+            instance = runner.instance
+            assert instance is not None
+            async with instance.writing():
+                saving = asyncio.ensure_future(runner.checkpoint(instance.fence, 10))
+                await asyncio.sleep(0)
+                cut = asyncio.ensure_future(instance.writing().acquire())  # nothing is written after it
+                cluster.heal("a")
+                await cluster.until(lambda: bool(instance.holds))
+            await saving
+            await cut
+            cluster.cut_off("b")
+            instance.writing().release()
+            await cluster["c"].move("x", cluster.full("c"))
+            await cluster.runs_on("x", "c")
+            await add(cluster, Ledger, 100)
+            await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
+            cluster.heal("b")
+            await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
+            assert await add(cluster, Ledger, 0) == 111
+
+    run(main())
+
+
 @pytest.mark.parametrize(("kind", "merged", "total"), [(Ledger, 101, 111), (Plain, 100, 10)])
 @pytest.mark.parametrize("back", ["before the next start", "after it"])
 def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_unused(
