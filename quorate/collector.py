@@ -6,7 +6,7 @@ garbage, because reference counting has freed the rest.
 
 While a node is open, automatic collections examine only recent objects, which takes some milliseconds. When more than
 `RECENT_LIMIT` of them are in use, these are set aside (`gc.freeze`). All objects are examined only when there are many more
-of them than the last time. Until then, a reference cycle that was set aside keeps its memory, files and sockets.
+of them than the last time, or the process needs much more memory. Until then, a reference cycle that was set aside keeps its memory, files and sockets.
 
 The settings apply to the whole process, so all its nodes share `COLLECTOR`. The first node to open sets them, and the
 last one to close restores the previous values.
@@ -17,11 +17,28 @@ import sys
 from math import inf
 from typing import Any
 
+if sys.platform != "win32":
+    import resource
+
 THRESHOLDS = (5_000, 0, 0)
 RECENT_LIMIT = 13_000  # objects; examining them takes some milliseconds
 COLLECTOR_S = 0.2  # between two calls of `Collector.look`
 COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
 GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
+LEAST_GROWTH = 200_000  # the same, if they have turned out to be large, and mostly garbage
+GROWTH_BYTES = 1 << 30  # of the memory in use, because few blocks may be large
+
+
+def peak_bytes() -> int:
+    """The most memory that this process has had at any time; 0 if that is not known."""
+    if sys.platform == "win32":
+        return 0
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def _blocks() -> int:
+    """The number of allocated blocks. With `PYTHONMALLOC=malloc`, they are not counted, so that of old objects."""
+    return sys.getallocatedblocks() or gc.get_freeze_count()
 
 
 class Collector:
@@ -30,7 +47,9 @@ class Collector:
     def __init__(self) -> None:
         self._nodes = 0
         self._before = gc.get_threshold()
-        self._limit = 0  # of allocated blocks: beyond it, all objects are examined
+        self._blocks = 0  # after all objects were last examined
+        self._growth = 0  # in blocks, after which they are examined again
+        self._peak_bytes = 0
         self._count_at = -inf
 
     def tune(self) -> None:
@@ -62,20 +81,28 @@ class Collector:
         if now < self._count_at:
             return
         self._count_at = now + COUNT_S
-        if sys.getallocatedblocks() > self._limit:
+        before, grown = self._blocks, _blocks() - self._blocks
+        if grown > self._growth or peak_bytes() > self._peak_bytes + max(self._peak_bytes, GROWTH_BYTES):
+            growth = max(LEAST_GROWTH, min(grown, self._growth))
             gc.unfreeze()
             gc.collect()
             self._set_aside()
+            mostly_garbage = grown > 2 * max(0, self._blocks - before)
+            if mostly_garbage:  # let no more than that pile up again
+                self._growth = growth
 
     def _set_aside(self) -> None:
         gc.freeze()
         gc.collect()  # it finds none, so Python does not wait until there are a quarter more than before
-        blocks = sys.getallocatedblocks()
-        self._limit = blocks + max(blocks, GROWTH)
+        self._blocks, self._peak_bytes = _blocks(), peak_bytes()
+        self._growth = max(self._blocks, GROWTH)
 
     def _collected(self, phase: str, info: dict[str, Any]) -> None:
+        # The survivors of generation 1 move among objects that were not examined, and may be garbage.
+        if phase != "stop" or info["generation"] == 1:
+            return
         survivors = min(info["generation"] + 1, 2)  # the generation to which they move
-        if phase == "stop" and len(gc.get_objects(survivors)) > RECENT_LIMIT:
+        if len(gc.get_objects(survivors)) > RECENT_LIMIT:
             gc.freeze()
 
 

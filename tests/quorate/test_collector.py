@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import quorate
-from quorate.collector import COUNT_S, RECENT_LIMIT, THRESHOLDS, Collector
+from quorate.collector import COUNT_S, GROWTH_BYTES, RECENT_LIMIT, THRESHOLDS, Collector
 from quorate.core import LinkError
 from tests.support import run
 
@@ -141,5 +141,43 @@ def test_many_recent_objects_are_examined_only_once() -> None:
         replace_all(objects)
         gc.collect(0)
         assert len(gc.get_objects()) < RECENT_LIMIT
+    finally:
+        collector.restore()
+
+
+def test_garbage_that_was_not_examined_is_not_set_aside() -> None:
+    collector = Collector()
+    collector.tune()
+    try:
+        gc.disable()
+        old = [Link() for _ in range(RECENT_LIMIT // 3)]
+        gone = weakref.ref(old[0])
+        gc.collect()
+        del old
+        recent = [[number] for number in range(RECENT_LIMIT - 1000)]
+        gc.collect(1)
+        gc.collect()
+        assert recent and gone() is None
+    finally:
+        gc.enable()
+        collector.restore()
+
+
+def test_few_large_objects_are_collected_before_they_take_ever_more_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    size_bytes, alive, peak = 10_000, list[weakref.ref[Link]](), [0]
+    monkeypatch.setattr("quorate.collector.peak_bytes", lambda: peak[0])
+    collector = Collector()
+    collector.tune()
+    try:
+        for step in range(20):
+            garbage = [Link() for _ in range(30_000)]
+            alive.append(weakref.ref(garbage[0]))
+            gc.freeze()
+            del garbage
+            peak[0] = max(peak[0], sum(30_000 for one in alive if one()) * size_bytes)
+            collector.look(step * COUNT_S)
+        assert peak[0] < 2 * GROWTH_BYTES
     finally:
         collector.restore()
