@@ -18,6 +18,7 @@ PREFIX = "quorate"  # if the address has no path
 PORT = 2379
 # `urlsplit` refuses a list of hosts if one of them is an IPv6 address.
 _URL = re.compile(r"(\w+)://([^/?#]+)([^?#]*)\??([^#]*)")
+_UNESCAPED = re.compile(r"\w+://[^/?#]*[/?#].*@")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,11 @@ class EtcdAddress:
     @classmethod
     def parse(cls, text: str) -> "EtcdAddress":
         """Raises `ConfigError`."""
+        if _UNESCAPED.match(text.strip()):
+            raise ConfigError(
+                "the address of etcd has an @ after a /, ? or #. In a user or a password, write %2F, %3F and %23 for "
+                "these; in a path, write %40 for @"
+            )
         parts = _URL.fullmatch(text.strip())
         if parts is None or parts[1] not in SCHEMES:
             raise ConfigError(

@@ -44,3 +44,10 @@ def test_a_wrong_address_is_refused_in_words(text: str, why: str) -> None:
 def test_messages_do_not_show_the_password() -> None:
     assert without_password("etcds://ann:secret@h/x") == "etcds://ann@h/x"
     assert without_password("etcd://h/x") == "etcd://h/x"
+
+
+@pytest.mark.parametrize("password", ["se?cret", "12/cret", "se#cret"])
+def test_a_password_that_is_not_escaped_is_refused_and_not_shown(password: str) -> None:
+    with pytest.raises(ConfigError, match="%2F") as refused:
+        EtcdAddress.parse(f"etcd://ann:{password}@h/x")
+    assert "cret" not in str(refused.value)
