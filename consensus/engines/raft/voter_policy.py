@@ -53,14 +53,22 @@ class VoterChange:
     lost: frozenset[NodeId] = frozenset()
 
     def is_in(self, members: Configuration) -> bool:
-        """Whether the nodes of this change have their new roles, whatever else has changed."""
+        """Whether the nodes of this change have their new roles, whatever else has changed.
+
+        A node that has to leave has not left if it is there with another data directory.
+        """
         before, target = self.before, self.target
         return (
             not members.outgoing
             and members.voters >= target.voters - before.voters
-            and not members.voters & (before.voters - target.voters)
-            and not members.members & (before.members - target.members)
+            and _have_left(before.voters, target.voters, members.voters)
+            and _have_left(before.members, target.members, members.members)
         )
+
+
+def _have_left(before: frozenset[NodeId], target: frozenset[NodeId], now: frozenset[NodeId]) -> bool:
+    leaving = set(map(name_of, before)).difference(map(name_of, target))
+    return now.isdisjoint(before - target) and leaving.isdisjoint(map(name_of, now))
 
 
 class VoterPolicy:

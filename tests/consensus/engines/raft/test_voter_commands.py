@@ -7,14 +7,14 @@ import pytest
 from quorate.consensus import OutcomeUnknown, StoreChannel, VoterPlan
 from quorate.consensus.engines.client.protocol import name_of
 from quorate.consensus.engines.raft import voter_commands
-from quorate.consensus.raft import Configuration
+from quorate.consensus.raft import Configuration, Raft
 from quorate.consensus.raft.messages import AppendRequest
 from quorate.core import ConfigError
 
 from .cluster import raft_message
 from .test_membership import members, until_voters, voters, with_learner, world_of
 from .virtual import run_virtual
-from .world import put
+from .world import World, put
 
 MEMBERS = Configuration(frozenset({"a/1", "b/1", "c/1"}), learners=frozenset({"d/1"}))
 ALL = frozenset("abcd")
@@ -237,5 +237,23 @@ def test_a_learner_that_loses_its_directory_while_it_is_waited_for_gets_the_vote
         await world.until(lambda: leader.members()[3].behind == 0, within_s=3.0)
         assert "d now votes in place of c" in await changing
         await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_node_whose_new_directory_is_admitted_meanwhile_does_not_count_as_removed() -> None:
+    async def main() -> None:
+        async with World() as world:
+            leader = await world.led_by("a")
+            world.kill("c")
+            await world.pass_time(3)
+            world.lose_directory("c")
+            world.disk("b").latency_s = 0.05
+            await world.start("c")
+            raft = leader._replica.raft
+            assert isinstance(raft, Raft)
+            await world.until(lambda: raft._leader is not None and raft._leader._change is not None)
+            with pytest.raises(ConfigError, match="c is running"):
+                await leader.change_voters("remove", ["c"])
 
     run_virtual(main())
