@@ -46,9 +46,11 @@ Deviations from the paper and the dissertation
   connection to the leader broke (`unreachable`). Such replicas campaign in turns, in the order of their ids.
 * CheckQuorum (dissertation 6.2) is continuous: a leader steps down as soon as the last replies of a quorum are an
   election timeout old.
-* A message whose term is more than `TERM_LEAD_LIMIT` ahead is dropped. Otherwise, one message with the highest possible
-  term would prevent all further elections. The same holds for a snapshot and `INDEX_LEAD_LIMIT`.
-* A leader steps down if its own disk makes nothing durable for `DISK_PATIENCE` election timeouts. It could commit with
+* A message raises the term by at most `TERM_STEP_LIMIT`, and is dropped if it is more than `TERM_LEAD_LIMIT` ahead.
+  Otherwise, one message with the highest possible term would prevent all further elections. A snapshot is dropped beyond
+  `INDEX_LEAD_LIMIT`.
+* After several terms without a leader, the election timeout grows up to fourfold, so that votes on slow disks arrive in time.
+* A leader steps down if its own disk completes nothing for `DISK_PATIENCE` election timeouts. It could commit with
   the disks of the others, but it applies only what is durable here. A replica whose term is not durable does not
   campaign.
 * A replica whose own event loop is late waits longer for the others (`patience.py`), as leader and as follower.

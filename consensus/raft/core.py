@@ -11,7 +11,14 @@ from typing import ClassVar, Protocol
 from .config import RaftConfig
 from .follower import Follower
 from .journal import Journal
-from .messages import INDEX_LEAD_LIMIT, TERM_LEAD_LIMIT, AppendRequest, Message, SnapshotChunk
+from .messages import (
+    INDEX_LEAD_LIMIT,
+    TERM_LEAD_LIMIT,
+    TERM_STEP_LIMIT,
+    AppendRequest,
+    Message,
+    SnapshotChunk,
+)
 from .reads import Reads
 from .ready import PeerProgress, Proposal, Ready, Status
 from .types import Configuration, NodeId, Recovered, Role, Snapshot
@@ -329,6 +336,10 @@ class Core(ABC):
         self._follower.examined(snapshot, valid)
         self._journal.check()
 
+    def disk_worked(self, steps: int) -> None:
+        """The disk has completed this many operations so far. While the number grows, the disk is slow, but does not hang."""
+        self._journal.disk_steps = steps
+
     def applied(self, index: int) -> None:
         """The state machine has applied everything up to `index`. Raises `ValueError` if it was not handed out."""
         if index > self._journal.handed_index:
@@ -377,6 +388,20 @@ class Core(ABC):
             return None
         self._told = Status(role, self.term, leader)
         return self._told
+
+    @abstractmethod
+    def _follow_in(self, term: int, now: float) -> None:
+        """Become a follower in a later term."""
+
+    def _admits(self, sender: NodeId, message: Message, now: float) -> bool:
+        """Whether to process a message. If its term is far ahead, this replica only makes a step towards it."""
+        if sender == self.id or self._out_of_reach(message):
+            self._violations += 1
+            return False
+        if message.term > self.term + TERM_STEP_LIMIT:
+            self._follow_in(self.term + TERM_STEP_LIMIT, now)
+            return False
+        return True
 
     def _out_of_reach(self, message: Message) -> bool:
         """Whether no cluster can have reached this term, or the index of this snapshot."""

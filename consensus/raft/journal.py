@@ -81,6 +81,7 @@ class Journal:
         self._unwritten_snapshot = None if kept else snapshot
         self._write_seq = 0
         self._persisted_seq = 0
+        self.disk_steps = 0  # see `Core.disk_worked`
         self._writes: deque[_Write] = deque()
         self._held: deque[tuple[int, NodeId, Message]] = deque()
         self._outbox: list[tuple[NodeId, Message]] = []
@@ -248,9 +249,9 @@ class Journal:
         return batch
 
     @property
-    def oldest_write(self) -> int:
-        """Number of the oldest write that is not durable yet; 0 when all are."""
-        return self._writes[0].seq if self._writes else 0
+    def awaited(self) -> int:
+        """For `Stall`: 0 when all writes are durable, else a number that grows whenever the disk completes something."""
+        return self._writes[0].seq + self.disk_steps if self._writes else 0
 
     @property
     def handed_index(self) -> int:

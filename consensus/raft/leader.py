@@ -188,7 +188,7 @@ class Leader:
             self._name_successor()
             return False
         if now >= self._heartbeat_at:
-            silence_s = self._stall.look(self._journal.oldest_write) * self._config.heartbeat_s
+            silence_s = self._stall.look(self._journal.awaited) * self._config.heartbeat_s
             if silence_s >= DISK_PATIENCE * self._config.election_s:
                 return False
             self._heartbeat_due = True

@@ -20,12 +20,17 @@ from .types import Configuration, EntryBatch, SnapshotMeta, TermRun
 
 LIMIT = 1 << 62  # of every number in a message: leaves room for additions within 64 bits
 
-TERM_LEAD_LIMIT = 1 << 30
-"""How far the term of a message may be ahead of the receiver's. A message beyond it is dropped.
+TERM_STEP_LIMIT = 1 << 20
+"""How far one message can raise the receiver's term. A replica that is further behind catches up in several steps.
 
 A replica keeps the highest term that it has seen. If the cluster ever reached `LIMIT`, no later term could follow, and
-no leader could be elected again. An election adds one to the term, so a replica would have to be away for a thousand
-million elections (30 years with one each second) before this limit drops a message of a correct peer.
+no leader could be elected again.
+"""
+
+TERM_LEAD_LIMIT = 1 << 50
+"""How far the term of a message may be ahead of the receiver's. A message beyond it is dropped, and costs no election.
+
+Correct replicas get this far apart only after a thousand million forged messages.
 """
 
 INDEX_LEAD_LIMIT = 1 << 46

@@ -29,6 +29,9 @@ from .messages import (
 from .ready import PeerProgress
 from .types import Configuration, NodeId, ProposalRefused, Recovered, Refusal, Role
 
+BACKOFF = (1, 1, 1, 2, 4)
+"""The factor of the election timeout, by the number of terms without a leader. A split vote or two do not raise it."""
+
 
 class Raft(Core):
     """One replica of a group. The docstring of `quorate.consensus.raft` is its manual."""
@@ -42,6 +45,7 @@ class Raft(Core):
         self._role = Role.FOLLOWER
         self._leader: Leader | None = None
         self._votes: dict[NodeId, bool] = {}
+        self._leaderless = 0  # terms since it has last heard from a leader, or has been one
         alone = self.configuration.electorate == {config.id}
         self._timeout_s = self._draw_timeout()
         self._election_at = now if alone else now + self._timeout_s
@@ -114,8 +118,7 @@ class Raft(Core):
     # -- messages ------------------------------------------------------------------------------------------
 
     def step(self, sender: NodeId, message: Message, now: float) -> None:
-        if sender == self.id or self._out_of_reach(message):
-            self._violations += 1
+        if not self._admits(sender, message, now):
             return
         self._fresh = True
         match message:
@@ -169,7 +172,7 @@ class Raft(Core):
             return
         follower.leader = sender
         follower.contact = now
-        self._defers = True
+        self._defers, self._leaderless = True, 0
         self._await_leader(now)
         match message:
             case AppendRequest():
@@ -258,6 +261,10 @@ class Raft(Core):
         if term > self.term:
             self._enter_term(term, None)
 
+    def _follow_in(self, term: int, now: float) -> None:
+        self._fresh = True
+        self._become_follower(term, now)
+
     def _become_pre_candidate(self, now: float) -> None:
         """Ask whether an election could be won, without raising the term of others (dissertation 9.6)."""
         self._role = Role.PRE_CANDIDATE
@@ -273,19 +280,21 @@ class Raft(Core):
 
     def _become_leader(self, now: float) -> None:
         assert self._role is Role.CANDIDATE and self.vote == self.id
-        self._role = Role.LEADER
+        self._role, self._leaderless = Role.LEADER, 0
         self._follower.leader = self.id
         self._leader = Leader(self._config, self._journal, self._patience, self._round, now)
 
     def _enter_term(self, term: int, vote: NodeId | None) -> None:
         self._journal.enter_term(term, vote)
+        self._leaderless += 1
         self._timeout_s = self._draw_timeout()
         self._violations += self._follower.violations
         self._follower = Follower(self._config, self._journal)
 
     def _await_leader(self, now: float) -> None:
         """Campaign only after another timeout."""
-        self._election_at = now + self._timeout_s + self._patience.extra_s
+        backoff = BACKOFF[min(self._leaderless, len(BACKOFF) - 1)]
+        self._election_at = now + backoff * self._timeout_s + self._patience.extra_s
 
     def _draw_timeout(self) -> float:
         """An election timeout, drawn anew for each term and each candidacy (Raft paper 5.2)."""

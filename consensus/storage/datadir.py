@@ -257,10 +257,12 @@ def decode_identity(data: bytes, where: str) -> Identity:
     )
 
 
-async def replace_file(disk: Disk, path: str, data: bytes) -> None:
+async def replace_file(
+    disk: Disk, path: str, data: bytes, synced: Callable[[], object] = lambda: None
+) -> None:
     """Replace a file in the root, completely or not at all.
 
-    It is durable when this returns, and so are all names in the root. Raises `OSError`.
+    It is durable when this returns, and so are all names in the root. `synced` is called after each sync. Raises `OSError`.
     """
     temporary = path + ".tmp"
     file = await disk.create(temporary)
@@ -269,5 +271,7 @@ async def replace_file(disk: Disk, path: str, data: bytes) -> None:
         await file.sync()
     finally:
         file.close()
+    synced()
     disk.rename(temporary, path)
     await disk.sync_dir()
+    synced()

@@ -6,12 +6,15 @@ length. The record is replaced when a segment is begun and when the log is close
 it cannot distinguish a tail that was lost later from one that was never synced.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
+from quorate.consensus.errors import LogCorrupt
 from quorate.core import Disk
 
 from .datadir import replace_file
 from .records import Framing, Kind
+from .segments import ADVICE
 
 PATH = "log-end"
 
@@ -24,9 +27,11 @@ class LogEnd:
     size_bytes: int = 0
 
 
-async def write_log_end(disk: Disk, dir_id: bytes, end: LogEnd) -> None:
-    """Write the record. It is durable when this returns. Raises `OSError`."""
-    await replace_file(disk, PATH, encode_log_end(dir_id, end))
+async def write_log_end(
+    disk: Disk, dir_id: bytes, end: LogEnd, synced: Callable[[], object] = lambda: None
+) -> None:
+    """Write the record, as `replace_file` does. Raises `OSError`."""
+    await replace_file(disk, PATH, encode_log_end(dir_id, end), synced)
 
 
 def read_log_end(disk: Disk, dir_id: bytes) -> LogEnd:
@@ -38,6 +43,17 @@ def read_log_end(disk: Disk, dir_id: bytes) -> LogEnd:
         return decode_log_end(dir_id, file.read(0, file.size()))
     finally:
         file.close()
+
+
+def require_log_end(disk: Disk, dir_id: bytes) -> None:
+    """Check that a directory that has held a log has the record. No crash removes it. Raises `LogCorrupt`, `OSError`."""
+    if not read_log_end(disk, dir_id).number:
+        where = disk.describe(PATH)
+        raise LogCorrupt(
+            f"{where} is missing or damaged, so it is not known whether the log is complete. {ADVICE} If no other node has "
+            "the data, `quorate recover` makes a new cluster from what is left here.",
+            path=where,
+        )
 
 
 def encode_log_end(dir_id: bytes, end: LogEnd) -> bytes:

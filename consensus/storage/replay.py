@@ -127,8 +127,8 @@ async def _write_anew(disk: Disk, path: str, size_bytes: int) -> None:
     try:
         if file.size() > size_bytes:
             logger.warning(
-                "%s: removed the %d bytes after byte %d, an incomplete write that a crash has interrupted. No acknowledged "
-                "data is lost",
+                "%s: removed the %d bytes after byte %d, an incomplete write that a crash has interrupted. If the disk keeps "
+                "what was synced, they had not been acknowledged",
                 disk.describe(path),
                 file.size() - size_bytes,
                 size_bytes,

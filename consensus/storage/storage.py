@@ -24,6 +24,7 @@ from quorate.consensus.raft.types import EntryBatch, HardState, Recovered, Snaps
 from quorate.core import Disk
 
 from .datadir import DataDir, refused
+from .log_end import require_log_end
 from .replay import Replayed, read_log, repair
 from .segments import ADVICE, DIRECTORY
 from .snapshots import SnapshotFiles
@@ -53,6 +54,8 @@ class RaftStorage:
         try:
             snapshots = SnapshotFiles(disk)
             replayed, snapshot = await _read(disk, snapshots, data_dir.dir_id, must_exist=data_dir.log_begun)
+            if data_dir.log_begun:
+                require_log_end(disk, data_dir.dir_id)
             recovered = _recovered(replayed, snapshot)
             await snapshots.clean()
             await repair(disk, replayed)
@@ -86,7 +89,7 @@ class RaftStorage:
     @property
     def progress(self) -> int:
         """A number that grows with each sync of the log, and with each write and sync of a snapshot."""
-        return self._snapshots.steps + self._wal.durable
+        return self._snapshots.steps + self._wal.syncs
 
     def write(self, *, hard_state: HardState | None = None, entries: EntryBatch | None = None) -> None:
         """Append without waiting for the disk. What is written is durable after the next `sync`.

@@ -39,6 +39,8 @@ class Wal:
         self.shape: LogShape = replayed.shape
         self.entry_bytes = 0
         """Bytes of entries appended since it was opened."""
+        self.syncs = 0
+        """How many syncs the disk has completed, including those for a new segment."""
         self._disk = disk
         self._dir_id = dir_id
         self._open_count = open_count
@@ -108,11 +110,6 @@ class Wal:
             self._hard_state = hard_state
         if items:
             self._put(items)
-
-    @property
-    def durable(self) -> int:
-        """How many appends are durable."""
-        return self._durable
 
     def reset(self, index: int, term: int) -> None:
         """A durable snapshot replaces everything up to `index`. The next entry is `index + 1`."""
@@ -241,11 +238,15 @@ class Wal:
         assert self._file is not None
         appended, size = self._appended, self._size
         await self._file.sync()
+        self._synced()
         self._durable, self._durable_bytes = appended, size
         self._wake(appended)
         # The evidence that this much was synced. The kernel must have it when the callers continue. It does, because
         # `_wake` lets them run in the next turn of the loop.
         self._write([(Kind.DURABLE, self.shape.last, self.shape.last_term, b"")])
+
+    def _synced(self) -> None:
+        self.syncs += 1
 
     def _wake(self, durable: int | None) -> None:
         """Wake the waiters whose appends are covered; with None, all of them."""
@@ -271,6 +272,7 @@ class Wal:
         )
         if self._file is not None:
             await self._file.sync()
+            self._synced()
             self._durable = appended
             self._wake(appended)
             self._file.close()
@@ -280,8 +282,10 @@ class Wal:
         start = encode_start(self._dir_id, header)
         file.append(start)
         await file.sync()
+        self._synced()
         await self._disk.sync_dir(DIRECTORY)
-        await write_log_end(self._disk, self._dir_id, LogEnd(header.number))
+        self._synced()
+        await write_log_end(self._disk, self._dir_id, LogEnd(header.number), self._synced)
         self._number, self._size, self._durable_bytes = header.number, len(start), len(start)
         self._framing = Framing.of(self._dir_id, header.number, self._open_count)
         self._rolling = False

@@ -387,6 +387,13 @@ MUTANTS = (
         first="test_election.py::test_a_term_that_no_election_can_have_reached_is_not_believed",
     ),
     Mutant(
+        "no step towards a term that is far ahead",
+        "core.py",
+        "            self._follow_in(self.term + TERM_STEP_LIMIT, now)\n",
+        "",
+        first="test_election.py::test_messages_with_terms_just_within_reach_do_not_separate_the_replicas_for_good",
+    ),
+    Mutant(
         "an index believed however far it is ahead",
         "core.py",
         "message.meta.index > self.last_index + INDEX_LEAD_LIMIT",

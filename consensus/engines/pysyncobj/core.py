@@ -170,8 +170,7 @@ class PySyncObjCore(Core):
     # -- messages ------------------------------------------------------------------------------------------
 
     def step(self, sender: NodeId, message: Message, now: float) -> None:
-        if sender == self.id or self._out_of_reach(message):
-            self._violations += 1
+        if not self._admits(sender, message, now):
             return
         self._now = now
         self._algorithm.commit_index = self.commit_index
@@ -184,6 +183,11 @@ class PySyncObjCore(Core):
                 self._handle_vote_request(sender, message)
             case VoteReply():
                 self._handle_vote_reply(sender, message)
+        self._settle()
+
+    def _follow_in(self, term: int, now: float) -> None:
+        self._now = now
+        self._algorithm.follow(term)
         self._settle()
 
     def _translate(self, to: NodeId, message: dict[str, Any]) -> None:

@@ -156,7 +156,7 @@ class Leadership:
             self.transfer = None
         if now < self._heartbeat_at:
             return True
-        silence_s = self._stall.look(self._journal.oldest_write) * self._config.heartbeat_s
+        silence_s = self._stall.look(self._journal.awaited) * self._config.heartbeat_s
         return silence_s < DISK_PATIENCE * self._config.election_s
 
     # -- sending -------------------------------------------------------------------------------------------

@@ -154,8 +154,8 @@ class Replica:
 
     @property
     def syncing(self) -> int:
-        """The number of the write that is being made durable; 0 for none. If it does not change, the disk is stuck."""
-        return -1 - self._storage.progress if self._saving else self._syncing
+        """0 unless this replica waits for its disk. If another number does not change, the disk is stuck."""
+        return 1 + self._storage.progress if self._saving or self._syncing else 0
 
     @property
     def leader(self) -> str | None:
@@ -445,6 +445,7 @@ class Replica:
             now = self._clock.monotonic()
             # What was due before the timer was armed is late because this replica has just started.
             late_s = now - max(self._timer_due, self._armed_at)
+            self._raft.disk_worked(self._storage.progress)
             self._guard(lambda: self._raft.tick(now, late_s))
 
     # Snapshots

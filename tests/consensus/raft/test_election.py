@@ -7,6 +7,7 @@ from quorate.consensus.raft.core import HALF_LIFE_S, MAX_EXTRA
 from quorate.consensus.raft.messages import (
     LIMIT,
     TERM_LEAD_LIMIT,
+    TERM_STEP_LIMIT,
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -386,9 +387,23 @@ def test_a_term_that_no_election_can_have_reached_is_not_believed(kind: type[Mes
 
 def test_a_replica_that_was_away_for_very_many_elections_joins_the_term_of_the_others() -> None:
     cluster = Cluster(checked=False)
-    term = cluster["a"].term + TERM_LEAD_LIMIT
+    term = cluster["a"].term + TERM_STEP_LIMIT
     cluster.hand("b", "a", Heartbeat(term, 1, 0))
     assert (cluster["a"].term, cluster["a"].leader, cluster["a"].violations) == (term, "b", 0)
+
+
+@pytest.mark.parametrize("lead", [TERM_STEP_LIMIT, TERM_LEAD_LIMIT // 8])
+def test_messages_with_terms_just_within_reach_do_not_separate_the_replicas_for_good(lead: int) -> None:
+    cluster = Cluster(checked=False)
+    cluster.elect("a")
+    for receiver, count in (("a", 2), ("b", 4)):
+        for number in range(1, count + 1):
+            cluster.hand("c", receiver, AppendReply(1 + number * lead, 1, False, 0, 0))
+    cluster.pass_time(30 * ELECTION_S)
+    (leader,) = [one for one in "abc" if cluster.role(one) is Role.LEADER]
+    cluster.propose(leader)
+    cluster.settle()
+    assert [cluster.values(one) for one in "abc"] == [[b"1"]] * 3
 
 
 def test_a_replica_that_has_much_to_apply_lets_the_others_campaign_first(

@@ -11,7 +11,7 @@ from quorate.consensus.raft.types import EntryBatch, HardState
 from quorate.consensus.storage.datadir import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind, pack_entries, pack_hard_state
 from quorate.consensus.storage.segments import SegmentHeader, encode_start, segment_path
-from quorate.consensus.storage.storage import RaftStorage
+from quorate.consensus.storage.storage import RaftStorage, read_storage
 from quorate.core import DataDirError
 from quorate.jepsen_like.simulation.disk import SimDisk
 from tests.support import SeededEntropy, run, turns
@@ -357,6 +357,27 @@ def test_after_a_crash_the_last_segment_is_there_or_the_node_stops(harm: str) ->
             disk.open(segment_path(2)).truncate(0)
         with pytest.raises(LogCorrupt, match=f"a:/{segment_path(2)} is (missing|corrupt)"):
             await open_storage(disk)
+
+    run(main())
+
+
+@pytest.mark.parametrize("harm", ["removed", "flipped"])
+def test_a_log_whose_end_is_not_known_any_more_is_refused_but_can_be_recovered(harm: str) -> None:
+    """Its last segment may be gone, too."""
+
+    async def main() -> None:
+        disk = SimDisk("a")
+        opened = await written(disk, LOG[:5])
+        await opened.close()
+        if harm == "removed":
+            disk.remove("log-end")
+        else:
+            disk.flip("log-end", 20)
+        with pytest.raises(LogCorrupt, match="a:/log-end is missing or damaged"):
+            await open_storage(disk)
+        assert state_of(await read_storage(disk, opened.data_dir.dir_id, must_exist=True)).log == tuple(
+            LOG[:5]
+        )
 
     run(main())
 

@@ -59,7 +59,7 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
         node = sim.node("n1")
         ref = (
             node.entity(kind, number)
-            if issubclass(kind, Entity)
+            if kind.__name__.endswith("Entity")
             else await node.singletons.get(Name(kind, number), timeout_s=100)
         )
         total = await ref.within(100).call(Costly.add, 1)
@@ -130,7 +130,7 @@ class Yielding(Costly):
         return self.n
 
 
-class YieldingEntity(Yielding, Entity):
+class YieldingEntity(Yielding):
     """Runs in a partition."""
 
 
@@ -148,7 +148,7 @@ class Cleaning(Costly):
         return self.n
 
 
-class CleaningEntity(Cleaning, Entity):
+class CleaningEntity(Cleaning):
     """Runs in a partition."""
 
 

@@ -427,3 +427,42 @@ def test_a_slow_disk_costs_no_session_while_its_node_catches_up(snapshot_after_b
             assert store.session.id == session
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize("slow", ["all", "a follower"])
+def test_slow_disks_cost_neither_the_leader_nor_a_session_while_a_segment_is_begun(slow: str) -> None:
+    """That takes five syncs in a row, during which no write becomes durable."""
+
+    async def main() -> None:
+        async with World() as world:
+            leader = await world.led_by("a")
+            before = [(store.session.id, store.status().term) for store in world.stores]
+            for name in "abc":
+                world[name]._replica._storage._wal._segment_bytes = 1
+                if slow == "all":
+                    world.disk(name).latency_s = 1.5 * world.timing.election_s
+            if slow == "a follower":
+                world.disk("c").latency_s = 0.75 * world.timing.session_ttl_s
+            for _ in range(3):
+                await leader.txn([], [Put(b"k", b"v")], timeout_s=30)
+                await world.pass_time(0.0 if slow == "all" else world.timing.session_ttl_s)
+            await world.pass_time(6.0)
+            assert [(store.session.id, store.status().term) for store in world.stores] == before
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("slow", ["bc", "b"])
+def test_a_leader_is_elected_although_a_vote_takes_longer_than_an_election_timeout(slow: str) -> None:
+    async def main() -> None:
+        async with World() as world:
+            await world.led_by("a")
+            for name in slow:
+                world.disk(name).latency_s = 2.4 * world.timing.election_s
+            world.kill("a")
+            await world.until(lambda: world.leader() is not None, within_s=50 * world.timing.election_s)
+            leader = world.leader()
+            assert leader is not None
+            await leader.txn([], [Put(b"k", b"v")], timeout_s=30)
+
+    run_virtual(main())
