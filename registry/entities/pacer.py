@@ -4,15 +4,15 @@ When thousands of them stop together, each waits for the computing of all others
 the node would lose its session. If their time limits ran by the clock, they would be taken for hung. Either way, their
 states would be lost.
 
-So a node's `Pacer` resumes only a few of them in each turn, and has a time of its own, which stands still while they compute
-or wait for their turn. A `Countdown` is a limit on that time.
+So a node's `Pacer` resumes only a few of them in each turn, and has a time of its own, which stands still while their
+computing keeps the loop busy. A `Countdown` is a limit on that time.
 """
 
 import asyncio
 import itertools
 import types
 from collections import deque
-from collections.abc import Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import Context
 from heapq import heappop, heappush
 from math import inf
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 STEP_S = 0.1  # the pacer's time advances by at most this much, however long a turn of the loop was
 TURN_S = 0.01  # of computing in one turn, after which no further coroutine is resumed
-WOKEN = 100  # coroutines that are resumed in one turn, at most
+WOKEN = 100  # coroutines that are resumed in one turn, at most, because the end of each causes work elsewhere
 
 
 class Pacer:
@@ -37,6 +37,7 @@ class Pacer:
         self._loop = node.kernel.loop
         self._queue: deque[asyncio.Future[None]] = deque()
         self._turn_s = 0.0  # computed in this turn of the loop
+        self._turn_steps = 0
         self._armed = False  # `_next_turn` is scheduled
         self._alarms: list[tuple[float, int, asyncio.Future[None]]] = []  # a heap
         self._numbers = itertools.count()
@@ -48,6 +49,7 @@ class Pacer:
     def paced(self, steps: Coroutine[Any, Any, T], countdown: "Countdown") -> Generator[Any, Any, T]:
         """Await `steps`, but resume it only in a turn that has time left. Its own computing uses up `countdown`."""
         error: BaseException | None = None
+        cancelled = False
         while True:
             began = self._clock.monotonic()
             try:
@@ -59,16 +61,32 @@ class Pacer:
                 error, took_s = None, self._clock.monotonic() - began
                 self._computed(took_s)
             countdown.spend(min(took_s, STEP_S))  # the node may have been paused
+            if cancelled and (task := asyncio.current_task()) is not None and task.cancelling():
+                task.uncancel()
+                task.cancel()
             try:
+                cancelled = False
                 yield awaited
-                while self._turn_s > TURN_S:
-                    self._queue.append(turn := self._loop.create_future())
-                    yield from turn.__await__()
+                cancelled = yield from self._take_turn()
             except GeneratorExit:
                 steps.close()
                 raise
             except BaseException as raised:  # noqa: BLE001 -- it is thrown into `steps`, whatever it is
                 error = raised
+
+    def _take_turn(self) -> Generator[Any, Any, bool]:
+        """Wait for a turn of the loop that has time left. Returns whether the task was cancelled meanwhile.
+
+        That has to wait for the next `await`. Otherwise, a timeout around an operation that has succeeded would expire here.
+        """
+        cancelled = False
+        while self._turn_s > TURN_S or self._turn_steps >= WOKEN:
+            self._queue.append(turn := self._loop.create_future())
+            try:
+                yield from turn.__await__()
+            except asyncio.CancelledError:
+                cancelled = True
+        return cancelled
 
     async def sleep(self, alarm: "asyncio.Future[None]", until_s: float) -> None:
         """Wait until `now_s` has reached `until_s`, or until the caller's `alarm` is resolved earlier."""
@@ -86,7 +104,8 @@ class Pacer:
                 self._alarms.clear()
 
     def _computed(self, took_s: float) -> None:
-        self._turn_s += max(took_s, TURN_S / WOKEN)  # the end of a `hand_over` causes work elsewhere
+        self._turn_s += took_s
+        self._turn_steps += 1
         self._counts_from += took_s
         self._arm()
 
@@ -96,9 +115,10 @@ class Pacer:
             self._loop.call_soon(self._next_turn, context=Context())
 
     def _next_turn(self) -> None:
-        self._armed, self._turn_s = False, 0.0
-        if self._queue:
+        if self._queue and self._turn_s > TURN_S:  # they wait because others compute
             self._counts_from = self._clock.monotonic()
+        self._armed, self._turn_s, self._turn_steps = False, 0.0, 0
+        if self._queue:
             for _ in range(min(WOKEN, len(self._queue))):
                 _resolve(self._queue.popleft())
             self._arm()
@@ -159,6 +179,21 @@ class Countdown:
     def _wake(self, _: object = None) -> None:
         if self._alarm is not None:
             _resolve(self._alarm)
+
+
+async def while_falling(
+    pacer: Pacer, done: Awaitable[None], count: Callable[[], int], limit_s: float
+) -> None:
+    """Await `done`, but give up if `count()` has not fallen for `limit_s` seconds of the pacer's time."""
+    waiting = asyncio.ensure_future(done)
+    fewest, countdown = count(), Countdown(pacer, limit_s)
+    try:
+        while not waiting.done() and countdown.left_s > 0:
+            await countdown.wait(waiting, STEP_S)
+            if (now := count()) < fewest:
+                fewest, countdown = now, Countdown(pacer, limit_s)
+    finally:
+        waiting.cancel()
 
 
 def _resolve(future: "asyncio.Future[None]") -> None:

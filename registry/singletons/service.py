@@ -24,7 +24,7 @@ from quorate.consensus import (
     StoreError,
 )
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
-from quorate.registry.entities.pacer import STEP_S, Countdown
+from quorate.registry.entities.pacer import while_falling
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.names.registration import Name, term_of
@@ -580,17 +580,10 @@ class Singletons:
         Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
         """
         self._transport.submit(self._host.close)
+        idle = self._until(self._host.is_idle, limit_s)
         if limit_s is not None:
-            return await self._until(self._host.is_idle, limit_s)
-        idle = asyncio.ensure_future(self._until(self._host.is_idle, None))
-        fewest, countdown = self.running(), Countdown(self._host.pacer, self._giving_up_s())
-        try:
-            while not idle.done() and countdown.left_s > 0:
-                await countdown.wait(idle, STEP_S)
-                if (running := self.running()) < fewest:
-                    fewest, countdown = running, Countdown(self._host.pacer, self._giving_up_s())
-        finally:
-            idle.cancel()
+            return await idle
+        await while_falling(self._host.pacer, idle, self.running, self._giving_up_s())
 
     async def _until(self, done: Any, limit_s: float | None) -> None:
         try:

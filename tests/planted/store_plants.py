@@ -81,7 +81,7 @@ def old_entries_committed_by_counting() -> Planted:
 
 def any_term_believed() -> Planted:
     """A replica takes over any term that it hears of, also one after which there can be no other."""
-    return patch.object(core_module, "TERM_LEAD_LIMIT", 1 << 62)
+    return patch.multiple(core_module, TERM_LEAD_LIMIT=1 << 62, TERM_STEP_LIMIT=1 << 62)
 
 
 def leader_waits_for_its_disk() -> Planted:

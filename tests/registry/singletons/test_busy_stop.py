@@ -161,9 +161,34 @@ class Endless(Costly):
             await asyncio.sleep(0)
 
 
+class Polling(Costly):
+    """Asks again and again for something that never comes."""
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        while True:  # noqa: ASYNC110 -- as users write it
+            await asyncio.sleep(0.005)
+
+
+class Impatient(Costly):
+    """Limits its own wait, which is over long before the others have finished computing."""
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        async with asyncio.timeout(1):
+            await asyncio.sleep(0.01)
+        compute(0.005)
+        return self.n
+
+
 @pytest.mark.parametrize(
     ("kind", "count", "total"),
-    [(Yielding, 60, 2), (YieldingEntity, 60, 2), (Cleaning, 2, 2), (CleaningEntity, 2, 2), (Endless, 3, 1)],
+    [
+        (Yielding, 60, 2),
+        (YieldingEntity, 60, 2),
+        (Cleaning, 2, 2),
+        (CleaningEntity, 2, 2),
+        (Impatient, 300, 2),
+        (Endless, 3, 1),
+    ],
 )
 def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
     kind: type[Costly], count: int, total: int
@@ -176,6 +201,17 @@ def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
             sim.restart("n1")
             await sim.up("n1")
             assert await add_to_all(sim, kind, count) == {total: count}
+
+    simulate(main)
+
+
+def test_hundreds_of_singletons_that_wait_for_ever_do_not_prolong_each_others_time() -> None:
+    async def main() -> None:
+        async with Simulation(nodes=1, exports=[Polling]) as sim:
+            await add_to_all(sim, Polling, 400)
+            await sim.run_for(10)
+            async with asyncio.timeout(10):
+                await sim.stop("n1", drain_s=None)
 
     simulate(main)
 
