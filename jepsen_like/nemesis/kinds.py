@@ -435,6 +435,12 @@ _OTHERS = (
         "the vote of the leader (or {nodes} if there is none) given to another node",
     ),
     Kind(
+        "voter-demoted",
+        "voter",
+        "a node that had no vote gets one, and then a voter loses its own",
+        "a vote given to another node, and then that of {nodes} taken away",
+    ),
+    Kind(
         "voter-removed",
         "voter",
         "a voter is killed, removed from the cluster, and started again",

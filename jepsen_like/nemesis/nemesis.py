@@ -42,7 +42,7 @@ from .injectors.processes import (
     StopWhenElected,
     StopWhileSyncing,
 )
-from .injectors.voters import RemovedVoter, ReplacedVoter
+from .injectors.voters import DemotedVoter, RemovedVoter, ReplacedVoter
 from .kinds import KINDS
 
 PATIENCE_S = 10.0
@@ -254,6 +254,7 @@ def _table() -> dict[str, type[FaultInjector]]:
         "link-deaf": Deaf,
         "clock-rate": Rate,
         "directory-returned": ReturnedDirectory,
+        "voter-demoted": DemotedVoter,
         "voter-removed": RemovedVoter,
         "disk-slow": SlowDisk,
         "disk-slow-all": SlowDisk,

@@ -127,7 +127,7 @@ class Simulation:
             raise ConfigError(f"{members} members and {spares} spares leave no voter")
         self.names: tuple[str, ...] = names
         self.keepers: tuple[str, ...] = names[: len(names) - members]  # with a data directory
-        self._voters = self._founders = self.keepers[: len(self.keepers) - spares]
+        self._voters = self.founders = self.keepers[: len(self.keepers) - spares]
         self.voters_change = spares > 0
         self.tape = Tape(seed, record=record)
         self.trace = Trace(keep=trace)
@@ -522,7 +522,7 @@ class Simulation:
     # -- inside --------------------------------------------------------------------------------------------
 
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
-        founders = [self.full(each) for each in self._founders]
+        founders = [self.full(each) for each in self.founders]
         return SimNode(
             group,
             self.full(name),

@@ -93,6 +93,19 @@ def promote(
 
 
 @members_app.command()
+def demote(
+    node: Node,
+    dry_run: Dry = False,
+    force: Force = False,
+    at: At = None,
+    cookie_file: CookieFile = None,
+    json: Json = False,
+) -> None:
+    """Take the vote of a node. It goes on running, as a learner."""
+    _change("demote", [node], dry_run, force, at, cookie_file, json)
+
+
+@members_app.command()
 def remove(
     node: Node,
     dry_run: Dry = False,

@@ -312,6 +312,8 @@ def test_a_cluster_grows_changes_its_voters_and_is_restored_from_a_backup(
         assert roles == ["leader", "learner", "member"]
         assert "would be" in ask("members", "promote", b, "--dry-run")
         assert f"{b} now votes" in ask("members", "add", b)
+        assert f"{b} no longer votes" in ask("members", "demote", b)
+        assert f"{b} now votes" in ask("members", "promote", b)
         assert main(["members", "remove", b, "--node", a]) == FAILED
         assert "is running" in capsys.readouterr().err
         backup = tmp_path / "backup"

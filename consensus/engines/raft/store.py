@@ -54,7 +54,7 @@ from .leadership_transfer import LeadershipTransfer
 from .member_service import MemberService
 from .recovery import Parts, RaftStoreConfig, recover
 from .replica import Replica
-from .voter_commands import MemberStatus, consequences, promote, remove, replace
+from .voter_commands import MemberStatus, consequences, demote, promote, remove, replace
 from .voter_policy import VoterChange
 from .voters import VoterAdmission
 
@@ -106,6 +106,7 @@ class RaftStore(StoreClient):
         self._member_service = MemberService(
             self._replica, self._leader_client, self._send_message, clock, timing.heartbeat_s / 2
         )
+        self._planned_voters = config.plan.size
         self._voters = VoterAdmission(
             name,
             data_dir,
@@ -217,7 +218,7 @@ class RaftStore(StoreClient):
     ) -> str:
         """Make a change that an operator has asked for, and return what is different now.
 
-        `action` is promote, remove or replace (with two names). With `dry_run`, only return what would remain of the
+        `action` is promote, demote, remove or replace (with two names). With `dry_run`, only return what would remain of the
         quorum. Without `force`, a change after which no majority is running is refused. Raises `ConfigError`,
         `OutcomeUnknown`, and `NotLeader` if this node does not lead.
         """
@@ -272,6 +273,8 @@ class RaftStore(StoreClient):
         match action, list(names):
             case "promote", [name]:
                 return promote(members, name)
+            case "demote", [name]:
+                return demote(members, name, self._planned_voters)
             case "remove", [name]:
                 return remove(members, name, running)
             case "replace", [old, new]:

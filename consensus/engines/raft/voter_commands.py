@@ -35,6 +35,18 @@ def promote(members: Configuration, name: str) -> VoterChange:
     return VoterChange(members, target, f"{name} now votes")
 
 
+def demote(members: Configuration, name: str, planned: int) -> VoterChange:
+    """Take a node's vote. It keeps the log. `planned`: how many voters the cluster should have. Raises `ConfigError`."""
+    leaving = _votes(members, name)
+    if len(members.voters) <= max(1, planned):
+        raise ConfigError(
+            f"the cluster is to have {max(1, planned)} voters, so {name} keeps its vote. Restart the nodes with a lower --voters first, "
+            f"or give the vote to another node: quorate members replace {name} NODE"
+        )
+    target = Configuration(members.voters - leaving, learners=members.learners | leaving)
+    return VoterChange(members, target, f"{name} no longer votes")
+
+
 def remove(members: Configuration, name: str, running: Collection[str]) -> VoterChange:
     """Forget a node that will not come back. Raises `ConfigError`."""
     if name in running:
@@ -52,10 +64,7 @@ def remove(members: Configuration, name: str, running: Collection[str]) -> Voter
 
 def replace(members: Configuration, old: str, new: str, running: Collection[str]) -> VoterChange:
     """Give the vote of one node to another. The old one keeps the log if it is running. Raises `ConfigError`."""
-    leaving = frozenset(one for one in members.voters if name_of(one) == old)
-    if not leaving:
-        raise ConfigError(f"{old} does not vote; the voters are {_names(members.voters)}")
-    coming = _learner(members, new)
+    leaving, coming = _votes(members, old), _learner(members, new)
     stays = leaving if old in running else frozenset()
     target = Configuration(members.voters - leaving | {coming}, learners=members.learners - {coming} | stays)
     return VoterChange(members, target, f"{new} now votes in place of {old}", leaving - stays)
@@ -78,6 +87,13 @@ def consequences(target: Configuration, running: Collection[str]) -> tuple[str, 
         else "all are running"
     )
     return f"the voters would be {', '.join(voters)}: {down}, {left}", spare >= 0
+
+
+def _votes(members: Configuration, name: str) -> frozenset[NodeId]:
+    found = frozenset(one for one in members.voters if name_of(one) == name)
+    if not found:
+        raise ConfigError(f"{name} does not vote; the voters are {_names(members.voters)}")
+    return found
 
 
 def _learner(members: Configuration, name: str) -> NodeId:

@@ -27,10 +27,21 @@ class ChangedVoters(FaultInjector):
     def change(self) -> tuple[str, list[str]] | None:
         """Return the change and its nodes, as for `RaftStore.change_voters`; None if it is not possible now."""
 
+    def is_done(self) -> bool:
+        """Whether no further change is wanted."""
+        return bool(self.evidence)
+
+    def spare(self) -> str | None:
+        """A running node that keeps the log, but has no vote."""
+        voters = self.sim.voters()
+        return next(
+            (name for name in self.sim.keepers if name not in voters and self.context.runs(name)), None
+        )
+
     def act(self) -> None:
         self.observe()
         leader, change = self.sim.leader(), self.change()
-        if self._asking is None and not self.evidence and leader is not None and change is not None:
+        if self._asking is None and not self.is_done() and leader is not None and change is not None:
             action, names = change
             store = self.sim.node(leader).store
             assert isinstance(store, RaftStore)
@@ -43,7 +54,7 @@ class ChangedVoters(FaultInjector):
         asked, self._asking = self._asking, None
         try:
             self.detail = asked.result()
-            self.evidence = 1
+            self.evidence += 1
         except (ConfigError, StoreError, NodeDied, NodeIsDown) as error:
             self.detail = str(error)
 
@@ -57,10 +68,21 @@ class ReplacedVoter(ChangedVoters):
     """Gives the vote of a node to one that keeps the log, but has none."""
 
     def change(self) -> tuple[str, list[str]] | None:
-        (old,) = self.nodes
-        voters = self.sim.voters()
-        others = [name for name in self.sim.keepers if name not in voters and self.context.runs(name)]
-        return ("replace", [old, others[0]]) if others else None
+        spare = self.spare()
+        return None if spare is None else ("replace", [*self.nodes, spare])
+
+
+class DemotedVoter(ChangedVoters):
+    """Gives a vote to a node that has none, unless there is one too many already. Then takes that of its own node."""
+
+    def change(self) -> tuple[str, list[str]] | None:
+        if len(self.sim.voters()) > len(self.sim.founders):
+            return "demote", list(self.nodes)
+        spare = self.spare()
+        return None if spare is None else ("promote", [spare])
+
+    def is_done(self) -> bool:
+        return self.nodes[0] not in self.sim.voters()
 
 
 class RemovedVoter(ChangedVoters):

@@ -518,6 +518,16 @@ def test_a_directory_is_lost_only_when_the_last_one_has_been_filled_again() -> N
     on_a_cluster(body, nodes=3)
 
 
+def test_a_demotion_follows_a_promotion() -> None:
+    async def body(sim: Simulation) -> None:
+        nemesis = Nemesis(sim, [Fault(0.0, "voter-demoted", 3.0, ("n2",))])
+        await nemesis.run()
+        assert nemesis.records[0].evidence == 2 and sim.voters() == ("n1", "n3", "n4")
+        await nemesis.heal_all()
+
+    on_a_cluster(body, spares=2)
+
+
 def test_no_directory_is_lost_while_two_nodes_vote(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other one would be no majority, so the cluster could not recover."""
 

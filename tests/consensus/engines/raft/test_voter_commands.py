@@ -38,6 +38,8 @@ def test_a_node_gets_a_vote_or_that_of_another() -> None:
     [
         (lambda: voter_commands.promote(MEMBERS, "a"), "votes already"),
         (lambda: voter_commands.promote(MEMBERS, "x"), "does not receive the log yet"),
+        (lambda: voter_commands.demote(MEMBERS, "d", 1), "d does not vote"),
+        (lambda: voter_commands.demote(MEMBERS, "c", 3), "is to have 3 voters, so c keeps its vote"),
         (lambda: voter_commands.remove(MEMBERS, "c", ALL), "is running. Stop it first"),
         (lambda: voter_commands.remove(MEMBERS, "x", ALL), "those that do are a, b, c, d"),
         (lambda: voter_commands.replace(MEMBERS, "d", "a", ALL), "d does not vote; the voters are a, b, c"),
@@ -61,6 +63,23 @@ def test_a_change_that_makes_no_sense_is_refused(change: object, message: str) -
 def test_the_consequences_are_said_before(voting: str, running: str, text: str, safe: bool) -> None:
     told, is_safe = voter_commands.consequences(Configuration(frozenset(f"{x}/1" for x in voting)), running)
     assert text in told and is_safe is safe
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_a_cluster_with_a_voter_too_many_shrinks_while_all_nodes_run(name: str) -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        with pytest.raises(ConfigError, match="is to have 3 voters"):
+            await leader.change_voters("demote", [name])
+        await leader.change_voters("promote", ["d"])
+        assert f"{name} no longer votes" in await leader.change_voters("demote", [name])
+        await world.pass_time(5.0)
+        await put(world[name], b"k")
+        assert voters(world) == "abcd".replace(name, "") and members(world) == "abcd"
+        await world.stop()
+
+    run_virtual(main())
 
 
 def test_an_operator_changes_the_voters_of_a_running_cluster() -> None:
