@@ -1,6 +1,7 @@
 """The test data of etcd-io/raft: what a quorum decides, and which configurations follow from changes.
 
-The data are not part of this repository. Put etcd's folders `quorum` and `confchange` into a folder `etcd-raft` beside it.
+The data are not part of this repository. Clone https://github.com/etcd-io/raft as `etcd-raft`, beside this repository
+or into any folder beside it.
 """
 
 import re
@@ -14,7 +15,8 @@ from quorate.consensus.raft.membership import EVERYTHING, committed_index, vote_
 
 from .harness import Cluster
 
-DATA = next(Path(__file__).parents[4].glob("*/etcd-raft"), Path("etcd-raft"))
+BESIDE = Path(__file__).parents[4]
+DATA = next(BESIDE.glob("*/etcd-raft"), BESIDE / "etcd-raft")
 pytestmark = pytest.mark.skipif(not DATA.exists(), reason="no folder etcd-raft beside this repository")
 
 Case = tuple[str, str, str]  # a command, its input, and the expected output
