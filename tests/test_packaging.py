@@ -8,7 +8,15 @@ import tomllib
 import quorate.core.runtime.ports
 
 ROOT = pathlib.Path(__file__).parents[1]
-SETUPTOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+SETUPTOOLS = PROJECT["tool"]["setuptools"]
+
+
+def test_no_version_of_msgpack_is_allowed_that_a_small_message_can_make_allocate_gigabytes() -> None:
+    (least,) = [
+        one.removeprefix("msgpack>=") for one in PROJECT["project"]["dependencies"] if "msgpack" in one
+    ]
+    assert tuple(map(int, least.split("."))) >= (1, 2, 4)
 
 
 def test_every_package_is_listed() -> None:

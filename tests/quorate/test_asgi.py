@@ -5,13 +5,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from fastapi import FastAPI, Request
 
 import quorate
-from quorate.asgi import Message, WithNode
+from quorate.asgi import Message, WithNode, lifespan
 from tests.support import run
 
 from .test_members import worker
-from .test_node import names, node
+from .test_node import Counter, names, node
 
 
 class Server:
@@ -111,5 +112,39 @@ def test_the_server_hears_that_the_lifespan_of_an_application_failed(step: str) 
         assert answer == {"type": f"lifespan.{step}.failed", "message": "no database"}
         with pytest.raises(RuntimeError, match="no database"):
             await served.living
+
+    run(main())
+
+
+def test_fastapi_accepts_requests_only_when_the_first_start_of_the_cluster_is_complete(
+    tmp_path: Path,
+) -> None:
+    async def main() -> None:
+        voters = await names("a", "b", "c")
+        app = FastAPI(
+            lifespan=lifespan(lambda: node(voters[0], voters, tmp_path, exports=[Counter]), drain_s=1.0)
+        )
+
+        @app.get("/")
+        async def count(request: Request) -> int:
+            counter = await request.state.node.singleton(quorate.Name(Counter, "counter"))
+            total: int = await counter.call(Counter.incr)
+            return total
+
+        inbox, outbox, state = asyncio.Queue[Message](), asyncio.Queue[Message](), dict[str, Any]()
+        living = asyncio.ensure_future(app({"type": "lifespan", "state": state}, inbox.get, outbox.put))
+        await inbox.put({"type": "lifespan.startup"})
+        async with node(voters[1], voters, tmp_path) as second:
+            with pytest.raises(quorate.NoQuorum):
+                await second.ready(timeout_s=0.5)
+            assert outbox.empty()
+            async with node(voters[2], voters, tmp_path):
+                assert await outbox.get() == {"type": "lifespan.startup.complete"}
+                scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+                await app({**scope, "state": state}, inbox.get, outbox.put)
+                assert (await outbox.get())["status"] == 200 and (await outbox.get())["body"] == b"1"
+                await inbox.put({"type": "lifespan.shutdown"})
+                assert await outbox.get() == {"type": "lifespan.shutdown.complete"}
+                await living
 
     run(main())

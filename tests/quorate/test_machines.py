@@ -1,4 +1,4 @@
-"""Real processes: fifty members use three voters, and a fourth machine replaces one whose disk is gone."""
+"""Real processes: members use three voters, one of which loses its disk."""
 
 import contextlib
 import json
@@ -88,9 +88,9 @@ class Machines:
         command = ["node", "--name", name, "--data-dir", f"data{number}", *joins]
         self._start(name, ["-m", "quorate", *command], "keeper")
 
-    def use(self, number: int) -> None:
+    def use(self, number: int, members: int = MEMBERS) -> None:
         """Start a process with members."""
-        self._start(f"use{number}", ["counting.py", str(MEMBERS), *self.names[:2]], f"use{number}")
+        self._start(f"use{number}", ["counting.py", str(members), *self.names[:2]], f"use{number}")
 
     def _start(self, key: str, arguments: list[str], output: str) -> None:
         with (self.place / output).open("ab") as file:
@@ -98,11 +98,14 @@ class Machines:
                 [sys.executable, *arguments], cwd=self.place, env=self.env, stdout=file, stderr=file
             )
 
-    def lose(self, number: int) -> None:
-        """Kill a node, and delete its data directory."""
+    def kill(self, number: int) -> None:
         process = self.running.pop(self.names[number])
         process.kill()
         process.wait()
+
+    def lose(self, number: int) -> None:
+        """Kill a node, and delete its data directory."""
+        self.kill(number)
         shutil.rmtree(self.place / f"data{number}")
 
     def quorate(self, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -164,3 +167,36 @@ def test_a_fourth_machine_replaces_one_whose_disk_is_gone_while_fifty_members_wo
         assert found.members()[new] in ("voter", "leader")
         numbers = [number for each in range(PROCESSES) for number in found.counted(each)]
         assert len(numbers) == len(set(numbers)), "each acknowledged count was kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("attempt", range(int(os.environ.get("QUORATE_REPEAT", "1"))))
+def test_a_voter_that_was_behind_and_one_with_a_new_disk_do_not_outvote_what_was_acknowledged(
+    attempt: int, tmp_path: Path
+) -> None:
+    def count_more() -> None:
+        before = len(found.counted(0))
+        until(lambda: len(found.counted(0)) > before + 3)
+
+    def refusals() -> int:
+        return (tmp_path / "use0").read_text().count("? ")
+
+    with machines(tmp_path) as found:
+        for number in range(3):
+            found.keep(number)
+        found.use(0, members=1)
+        count_more()
+        found.kill(1)
+        count_more()  # only a and c have these
+        found.kill(0)
+        found.lose(2)
+        found.keep(1)
+        found.keep(2)
+        until(lambda: refusals() > 0)
+        acknowledged, refused = found.counted(0), refusals()
+        until(lambda: refusals() > refused + 1 or found.counted(0) != acknowledged)
+        assert found.counted(0) == acknowledged, "b and the empty c are no majority"
+        found.keep(0)
+        count_more()
+        until(lambda: sorted(found.members().values()) == ["leader", "member", "voter", "voter"])
+        assert found.counted(0) == sorted(set(found.counted(0)))
