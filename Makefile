@@ -5,6 +5,8 @@ BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
+WORKLOADS ?= registry singletons entities register messages memory
+SEEDS ?= 1..100
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -46,13 +48,13 @@ bench: $(READY)  ## figures, beside peers in the same run
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks
 
-sim: $(READY)    ## a campaign: all workloads under all faults, many more seeds than `make test` runs
-	@for workload in registry singletons entities register messages memory; do \
-	  $(BIN)/quorate jepsen sim --workload $$workload --seeds 1..200 --shrink --report build/sim/$$workload || exit $$?; \
-	done
-	@for workload in registry singletons entities register; do \
-	  $(BIN)/quorate jepsen sim --workload $$workload --nodes 6 --members 1 --spares 2 --seeds 1..200 --shrink \
-	    --report build/sim/$$workload-voters || exit $$?; \
+sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change; SEEDS=1..1000 for more
+	@for workload in $(WORKLOADS); do \
+	  $(BIN)/quorate jepsen sim --workload $$workload --seeds $(SEEDS) --shrink --report build/sim/$$workload || exit $$?; \
+	  for voters in 3 5 7; do \
+	    $(BIN)/quorate jepsen sim --workload $$workload --nodes $$((voters + 3)) --members 1 --spares 2 --seeds $(SEEDS) \
+	      --shrink --report build/sim/$$workload-$$voters || exit $$?; \
+	  done; \
 	done
 	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
 	@$(BIN)/python -m tests.consensus.raft.sweep

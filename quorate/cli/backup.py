@@ -82,7 +82,7 @@ def recover(
             "still run. Go on only if they are lost for good."
         )
     typer.echo(
-        f"\n{best['directory']} has the most. To continue with it: "
+        f"\n{best['directory']} has the most, or as much as any other. To continue with it: "
         f"quorate restore {best['directory']} --data-dir NEW --name {best['node']}"
     )
 
