@@ -45,7 +45,7 @@ class Counter(quorate.Singleton[int]):
 COUNTER = quorate.Name(Counter, "counter")
 
 
-async def main(cluster: list[str], count: int) -> None:
+async def main(cluster: list[str], count: int, call_s: float) -> None:
     async with contextlib.AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(
@@ -60,14 +60,14 @@ async def main(cluster: list[str], count: int) -> None:
             for node in nodes:
                 try:
                     counter = await node.singleton(COUNTER)
-                    print(await counter.within(30).call(Counter.incr), flush=True)
+                    print(await counter.within(call_s).call(Counter.incr), flush=True)
                 except quorate.QuorateError as error:
                     print("?", type(error).__name__, flush=True)
                 await asyncio.sleep(0.05)
 
 
 if __name__ == "__main__":
-    quorate.run(main(sys.argv[2:], int(sys.argv[1])))
+    quorate.run(main(sys.argv[3:], int(sys.argv[1]), float(sys.argv[2])))
 """.replace("COOKIE", COOKIE)
 
 
@@ -88,9 +88,11 @@ class Machines:
         command = ["node", "--name", name, "--data-dir", f"data{number}", *joins]
         self._start(name, ["-m", "quorate", *command], "keeper")
 
-    def use(self, number: int, members: int = MEMBERS) -> None:
+    def use(self, number: int, members: int = MEMBERS, call_s: float = 30.0) -> None:
         """Start a process with members."""
-        self._start(f"use{number}", ["counting.py", str(members), *self.names[:2]], f"use{number}")
+        self._start(
+            f"use{number}", ["counting.py", str(members), str(call_s), *self.names[:2]], f"use{number}"
+        )
 
     def _start(self, key: str, arguments: list[str], output: str) -> None:
         with (self.place / output).open("ab") as file:
@@ -184,7 +186,7 @@ def test_a_voter_that_was_behind_and_one_with_a_new_disk_do_not_outvote_what_was
     with machines(tmp_path) as found:
         for number in range(3):
             found.keep(number)
-        found.use(0, members=1)
+        found.use(0, members=1, call_s=3.0)
         count_more()
         found.kill(1)
         count_more()  # only a and c have these
