@@ -426,7 +426,7 @@ MUTANTS = (
         "raft.py",
         "elif self._journal.durable_term == self.term and not",
         "elif not",
-        first="test_durability.py::test_a_leader_whose_disk_hangs_makes_way_for_one_whose_disk_works",
+        first="test_durability.py::test_a_candidate_does_not_campaign_again_while_its_term_is_not_durable",
     ),
     Mutant(
         "a candidacy with thousands of entries to apply",

@@ -234,6 +234,12 @@ def test_a_leader_whose_disk_hangs_makes_way_for_one_whose_disk_works(seed: int)
     assert cluster.values("a")[-1:] == data
 
 
+def test_a_candidate_does_not_campaign_again_while_its_term_is_not_durable() -> None:
+    cluster = Cluster()
+    cluster.pass_time(30 * ELECTION_S, synced="")
+    assert max(cluster[one].term for one in "abc") == 1
+
+
 def test_a_node_whose_disk_hangs_is_not_elected() -> None:
     cluster = Cluster()
     cluster.elect("a")
