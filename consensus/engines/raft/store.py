@@ -8,7 +8,8 @@ no log.
 
 import asyncio
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
@@ -54,7 +55,16 @@ from .leadership_transfer import LeadershipTransfer
 from .member_service import MemberService
 from .recovery import Parts, RaftStoreConfig, recover
 from .replica import Replica
-from .voter_commands import MemberStatus, consequences, demote, promote, remove, replace
+from .voter_commands import (
+    MemberStatus,
+    consequences,
+    demote,
+    lacking,
+    promote,
+    remove,
+    replace,
+    require_running,
+)
 from .voter_policy import VoterChange
 from .voters import VoterAdmission
 
@@ -223,49 +233,70 @@ class RaftStore(StoreClient):
         `OutcomeUnknown`, and `NotLeader` if this node does not lead.
         """
         async with self._changing:
-            raft, proposed = self._replica.raft, False
-            deadline = self._clock.monotonic() + CHANGE_S
-            change, base = self._planned_change(action, names), raft.configuration_index
-            running = self._running()
-            then, safe = consequences(change.target, running)
-            absent = {name_of(one) for one in change.target.voters - raft.configuration.voters} - running
+            change = self._planned_change(action, names)
+            then = consequences(change.target, self._running())[0]
             if dry_run:
                 return then
-            if absent and not force:
-                raise ConfigError(
-                    f"{', '.join(absent)} is not running, so it gets no vote; start it first, or use --force"
-                )
-            if not safe and not force:
-                raise ConfigError(f"{then}. Nothing was changed; use --force if this is what you want")
             if not force:
-                await self._until_filled(change.target.voters - raft.configuration.voters, deadline)
-            while not change.is_in(raft.configuration) or raft.configuration_index > raft.commit_index:
-                if proposed and not self._replica.leading():
-                    raise OutcomeUnknown(
-                        "another node leads now, and may complete the change. See `quorate members`"
-                    )
-                if self._clock.monotonic() >= deadline:
-                    raise OutcomeUnknown(
-                        f"no majority of the voters, old and new, has agreed within {CHANGE_S:g} s. See `quorate members` "
-                        "for what has changed"
-                    )
-                if not raft.configuration.outgoing and not change.is_in(raft.configuration):
-                    if raft.configuration_index != base:  # something else has changed meanwhile
-                        change, base = self._planned_change(action, names), raft.configuration_index
-                    try:
-                        self._replica.change(change.target, change.lost)
-                        proposed = True
-                    except ProposalRefused as refused:
-                        if refused.reason is Refusal.UNSUPPORTED:
-                            raise ConfigError(
-                                f"{raft.engine} cannot change who votes. Restart the nodes one by one with store=raft, "
-                                "which can, and uses the same data directories"
-                            ) from refused
-                await sleep(self._clock, self._timing.heartbeat_s)
+                require_running(change, self._running())
+            change = await self._carry_out(change, partial(self._planned_change, action, names), force)
         log.warning("%s, as requested", change.done)
         if self._replica.leading():  # otherwise, this node is no longer told who is running
-            then = consequences(raft.configuration, self._running())[0]
+            then = consequences(self._replica.raft.configuration, self._running())[0]
         return f"{change.done}; {then.replace('would be', 'are')}"
+
+    async def _carry_out(
+        self, change: VoterChange, plan: Callable[[], VoterChange], force: bool
+    ) -> VoterChange:
+        """Propose a change until it is committed. If something else changes first, plan it again. Returns the last plan.
+
+        The checks are repeated until Raft has accepted the plan, because nodes may fail while it waits for its turn.
+        """
+        raft = self._replica.raft
+        deadline = self._clock.monotonic() + CHANGE_S
+        base, committed = raft.configuration_index, raft.commit_index
+        proposed_at: int | None = None  # the `base` of the last plan that Raft has accepted
+        late: list[str] = []
+        while not change.is_in(raft.configuration) or raft.configuration_index > raft.commit_index:
+            if proposed_at is not None and not self._replica.leading():
+                raise OutcomeUnknown(
+                    "another node leads now, and may complete the change. See `quorate members`"
+                )
+            if self._clock.monotonic() >= deadline:
+                if late:
+                    raise ConfigError(
+                        f"{', '.join(late)} has not received everything yet, so nothing was changed; wait until "
+                        "`quorate members` shows it 0 behind, or use --force"
+                    )
+                raise OutcomeUnknown(
+                    f"no majority of the voters, old and new, has agreed within {CHANGE_S:g} s. See `quorate members` "
+                    "for what has changed"
+                )
+            late = []
+            if not raft.configuration.outgoing and not change.is_in(raft.configuration):
+                if raft.configuration_index != base:
+                    change, base = plan(), raft.configuration_index
+                if proposed_at != base and not force:
+                    self._replica.check_leading()
+                    if not (late := lacking(change, raft.progress(), committed)):
+                        require_running(change, self._running())
+                if not late and self._propose_change(change):
+                    proposed_at = base
+            await sleep(self._clock, self._timing.heartbeat_s)
+        return change
+
+    def _propose_change(self, change: VoterChange) -> bool:
+        """Returns False if that is not possible now."""
+        try:
+            self._replica.change(change.target, change.lost)
+        except ProposalRefused as refused:
+            if refused.reason is Refusal.UNSUPPORTED:
+                raise ConfigError(
+                    f"{self._replica.raft.engine} cannot change who votes. Restart the nodes one by one with store=raft, "
+                    "which can, and uses the same data directories"
+                ) from refused
+            return False
+        return True
 
     def _planned_change(self, action: str, names: Sequence[str]) -> VoterChange:
         self._replica.check_leading()
@@ -281,24 +312,6 @@ class RaftStore(StoreClient):
                 return replace(members, old, new, running)
             case _:
                 raise ConfigError(f"there is no change {action!r} with {len(names)} names")
-
-    async def _until_filled(self, learners: Collection[NodeId], deadline: float) -> None:
-        """Wait until these have what is committed now. Before that, their votes would not help when another voter fails."""
-        raft = self._replica.raft
-        committed = raft.commit_index
-        while True:
-            self._replica.check_leading()
-            # By name, because a node may come back with another directory meanwhile.
-            filled = {name_of(one) for one, peer in raft.progress().items() if peer.match_index >= committed}
-            late = [one for one in learners if name_of(one) not in filled]
-            if not late:
-                return
-            if self._clock.monotonic() >= deadline:
-                raise ConfigError(
-                    f"{', '.join(map(name_of, late))} has not received everything yet, so nothing was changed; wait until "
-                    "`quorate members` shows it 0 behind, or use --force"
-                )
-            await sleep(self._clock, self._timing.heartbeat_s)
 
     def _running(self) -> set[str]:
         """The nodes with the log that have replied to this leader lately."""

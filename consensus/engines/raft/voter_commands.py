@@ -1,10 +1,10 @@
 """What operators see of a cluster's voters, and the changes that they may make. Pure."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from quorate.consensus.engines.client.protocol import name_of
-from quorate.consensus.raft import Configuration, NodeId
+from quorate.consensus.raft import Configuration, NodeId, PeerProgress
 from quorate.core import ConfigError
 
 from .voter_policy import VoterChange
@@ -87,6 +87,27 @@ def consequences(target: Configuration, running: Collection[str]) -> tuple[str, 
         else "all are running"
     )
     return f"the voters would be {', '.join(voters)}: {down}, {left}", spare >= 0
+
+
+def require_running(change: VoterChange, running: Collection[str]) -> None:
+    """Raises `ConfigError` if a new voter is not running, or no majority would be after the change."""
+    if absent := [name for name in _new_voters(change) if name not in running]:
+        raise ConfigError(
+            f"{', '.join(absent)} is not running, so it gets no vote; start it first, or use --force"
+        )
+    then, safe = consequences(change.target, running)
+    if not safe:
+        raise ConfigError(f"{then}. Nothing was changed; use --force if this is what you want")
+
+
+def lacking(change: VoterChange, progress: Mapping[NodeId, PeerProgress], index: int) -> list[str]:
+    """The new voters that do not have the log up to `index`. Their votes would not help when another voter fails."""
+    filled = {name_of(one) for one, peer in progress.items() if peer.match_index >= index}
+    return [name for name in _new_voters(change) if name not in filled]
+
+
+def _new_voters(change: VoterChange) -> list[str]:
+    return sorted(map(name_of, change.target.voters - change.before.voters))
 
 
 def _votes(members: Configuration, name: str) -> frozenset[NodeId]:

@@ -260,6 +260,35 @@ def test_a_learner_that_loses_its_directory_while_it_is_waited_for_gets_the_vote
     run_virtual(main())
 
 
+def test_a_learner_that_dies_while_it_is_waited_for_does_not_get_the_vote_of_a_running_node() -> None:
+    """It has everything, but the change has to wait for another one."""
+
+    async def main() -> None:
+        plans = dict.fromkeys("abc", VoterPlan(frozenset("abc"), 3))
+        world = world_of("abcde", plans | dict.fromkeys("de", VoterPlan(size=3, contacts=frozenset("a"))))
+        await world.start("a", "b", "c")
+        leader = await world.led_by("a")
+        await world.start("d")
+        await world.until(lambda: members(world) == "abcd")
+        await world.pass_time(2.0)
+        for name in "bc":
+            world.disk(name).freeze()
+        await world.start("e")
+        await world.until(lambda: members(world) == "abcde")
+        changing = asyncio.ensure_future(leader.change_voters("replace", ["c", "d"]))
+        await world.pass_time(0.1)
+        world.kill("d")
+        await world.pass_time(2.0)
+        for name in "bc":
+            world.disk(name).thaw()
+        with pytest.raises(ConfigError, match="d is not running"):
+            await changing
+        assert voters(world) == "abc"
+        await world.stop()
+
+    run_virtual(main())
+
+
 def test_a_node_whose_new_directory_is_admitted_meanwhile_does_not_count_as_removed() -> None:
     async def main() -> None:
         async with World() as world:
