@@ -114,15 +114,7 @@ class MessagesWorkload(Workload):
             return "ok", {"asked": number, "answered": answer}
 
         async def monitor() -> Outcome:
-            ref = f"{place.label}/{next(place.refs)}"
-
-            def hear(down: Down) -> None:
-                context.note(place.label, "down", None, {"ref": ref, "reason": str(down.reason)})
-
-            label = _label(target, target.actor)
-            place.node.watch(target.actor, hear)
-            context.note(place.label, "monitor", None, {"ref": ref, "target": label})
-            return "ok", ref
+            return "ok", self._monitor(context, place, target, target.actor)
 
         async def leave() -> Outcome:
             self._died(context, _label(place, place.actor))
@@ -202,8 +194,27 @@ class MessagesWorkload(Workload):
                 if name != other
             )
         )
+        for name, other in itertools.pairwise([*ready, *ready[:1]]):
+            await sim.start(name, self._last_monitor(context, self._places[name], self._places[other]))
         await sim.run_for(QUIET_S)
         self._quiet_s = context.now
+
+    async def _last_monitor(self, context: RunContext, place: _Place, target: _Place) -> None:
+        """Monitor a process and end it. So some DOWNs are due, even if all nodes with earlier monitors have died."""
+        pid = self._spawn(context, target.name, target.node)
+        self._monitor(context, place, target, pid)
+        context.note("witness", "died", None, {"target": _label(target, pid)})
+        place.node.exit(pid, "as planned")
+
+    def _monitor(self, context: RunContext, place: _Place, target: _Place, pid: Pid) -> str:
+        ref = f"{place.label}/{next(place.refs)}"
+
+        def hear(down: Down) -> None:
+            context.note(place.label, "down", None, {"ref": ref, "reason": str(down.reason)})
+
+        place.node.watch(pid, hear)
+        context.note(place.label, "monitor", None, {"ref": ref, "target": _label(target, pid)})
+        return ref
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         history = context.history
