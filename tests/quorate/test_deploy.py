@@ -2,6 +2,9 @@
 
 import re
 import shlex
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -49,3 +52,14 @@ def test_the_options_of_a_deployed_node_are_valid(
     assert len(command) > 2
     assert main(command) == DONE
     assert len(started) == 1
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+    unit = tmp_path / "quorate.service"  # the program has to exist
+    unit.write_text((DEPLOY / unit.name).read_text().replace("/usr/local/bin/quorate", sys.executable))
+    ran = subprocess.run(
+        ["systemd-analyze", "verify", str(unit)], capture_output=True, text=True, check=False
+    )
+    complaints = [line for line in ran.stderr.splitlines() if unit.name in line]
+    assert (ran.returncode, complaints) == (0, [])

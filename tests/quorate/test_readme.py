@@ -1,14 +1,21 @@
 """The example of the README runs as printed, and prints what the README says."""
 
 import asyncio
+import json
 import pathlib
 import re
 import subprocess
 import sys
+from contextlib import AsyncExitStack
+from typing import Any
 
 import pytest
 
-from .node_in_thread import free_port
+import quorate
+from quorate.cli import main
+
+from .node_in_thread import COOKIE, free_port
+from .test_node import names
 
 ROOT = pathlib.Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
@@ -33,6 +40,45 @@ def test_the_example_prints_what_the_readme_says(tmp_path: pathlib.Path) -> None
         [sys.executable, "-W", "error", str(program)], capture_output=True, text=True, timeout=60, check=False
     )
     assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", "It prints"), "", 0)
+
+
+def test_three_voters_take_a_fourth_node_and_a_fifth_without_a_disk_by_the_lines_of_the_readme(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    example: dict[str, Any] = {"__name__": "ledger", "COOKIE": COOKIE}
+    exec(block("python", "## An example"), example)  # noqa: S102 -- our own text
+
+    async def cluster() -> None:
+        *voters, fourth = await names("a", "b", "c", "d")
+        lines = block("python", "Any number of nodes can join")
+        here = {
+            "a@10.0.0.1:9101": voters[0],
+            "d@10.0.0.4:9101": fourth,
+            "10.0.0.7": "127.0.0.1",
+            "/var/lib/app": str(tmp_path / "d"),
+        }
+        for printed, local in here.items():
+            lines = lines.replace(printed, local)
+        exports = [example["Ledger"]]
+        nodes = [
+            quorate.Node(name, cookie=COOKIE, voters=voters, data_dir=tmp_path / name[0], exports=exports)
+            for name in voters
+        ]
+        nodes += [eval(line, example) for line in lines.splitlines()]
+        async with AsyncExitStack() as stack:
+            for node in nodes:
+                await stack.enter_async_context(node)
+            for count, node in enumerate(nodes, 1):
+                await node.ready()
+                ledger = await node.singleton(example["LEDGER"], timeout_s=60)
+                assert await ledger.within(60).call(example["Ledger"].post, 1) == count
+            assert await asyncio.to_thread(main, ["members", "--json", "--node", voters[0]]) == 0
+            roles = {row["node"]: row["role"] for row in json.loads(capsys.readouterr().out)}
+            assert sorted(roles.pop(name) for name in voters) == ["leader", "voter", "voter"]
+            assert roles == {fourth: "learner", nodes[4].name: "member"}
+
+    monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
+    asyncio.run(cluster())
 
 
 def test_the_example_of_a_simulation_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import json
 import threading
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, cast
@@ -157,6 +157,8 @@ class Api(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.answer: object = {"kind": "PodList", "items": []}
         self.status = 200
+        self.awake = threading.Event()  # while it is not, requests wait
+        self.awake.set()
         self.asked: list[tuple[str, str | None]] = []
 
 
@@ -164,9 +166,11 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         api = cast(Api, self.server)
         api.asked.append((self.path, self.headers["Authorization"]))
-        self.send_response(api.status)
-        self.end_headers()
-        self.wfile.write(json.dumps(api.answer).encode())
+        api.awake.wait()
+        with suppress(ConnectionError):  # the client may have given up
+            self.send_response(api.status)
+            self.end_headers()
+            self.wfile.write(json.dumps(api.answer).encode())
 
     def log_message(self, format: str, *args: Any) -> None:
         pass
@@ -183,6 +187,7 @@ def kubernetes(folder: Path) -> Iterator[tuple[Api, Kubernetes]]:
         try:
             yield api, Kubernetes("app=ledger,tier=db", 9101, api=address, account=folder)
         finally:
+            api.awake.set()
             api.shutdown()
 
 
@@ -216,6 +221,24 @@ def test_an_api_that_refuses_or_answers_something_else_is_an_error(tmp_path: Pat
         api.status = 403
         with pytest.raises(OSError, match="403"):
             peers_of(found)
+
+
+def test_an_api_that_does_not_answer_is_an_error_and_does_not_hold_up_the_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def wake(api: Api) -> None:
+        api.awake.set()
+
+    async def main(api: Api, found: Kubernetes) -> None:
+        api.awake.clear()
+        await asyncio.gather(found.peers(), wake(api))
+        api.awake.clear()
+        monkeypatch.setattr("quorate.core.discovery.kubernetes.ANSWER_S", 0.1)
+        with pytest.raises(OSError, match="timed out"):
+            await found.peers()
+
+    with kubernetes(tmp_path) as (api, found):
+        run(main(api, found))
 
 
 def test_outside_of_kubernetes_the_api_must_be_given(monkeypatch: pytest.MonkeyPatch) -> None:

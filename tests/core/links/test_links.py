@@ -2,7 +2,9 @@
 
 import asyncio
 import logging
+import socket
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -523,6 +525,53 @@ def test_peers_that_a_discovery_proposes_are_dialled_and_its_failures_are_not_th
             await left.until_linked(b)
             assert discovery.asked >= 3
 
+    run_on("asyncio", main())
+
+
+def test_a_discovery_that_hangs_forgets_or_names_dead_nodes_cuts_nobody_off() -> None:
+    class Scripted(Static):
+        def __init__(self, *answers: set[str] | None) -> None:
+            self.answers = list(answers)
+            self.over = asyncio.Event()
+
+        async def peers(self) -> set[str]:
+            if not self.answers:
+                self.over.set()
+                return set()
+            answer = self.answers.pop(0)
+            return answer if answer is not None else await asyncio.Future[set[str]]()
+
+    async def main() -> None:
+        a, b, dead = names_of("abc")
+        discovery = Scripted(None, {dead}, {b, dead})
+        left = Knot(a, discovery=discovery, config=LinkConfig(discovery_s=0.01))
+        async with running(Knot(b), left):
+            await left.until_linked(b)
+            linked = dict(left.links.connected())
+            discovery.answers = [set(), None, {dead}, {"no address"}, set()]
+            discovery.over.clear()
+            await discovery.over.wait()
+            assert left.links.connected() == linked
+
+    run_on("asyncio", main())
+
+
+def test_a_host_name_is_resolved_again_at_each_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve = socket.getaddrinfo
+    addresses = iter(["127.0.0.2", "127.0.0.2"])  # stale: the node is not there
+
+    def moving(host: str, *args: Any, **kwargs: Any) -> Any:
+        return resolve(next(addresses, "127.0.0.1") if host == "moved.example" else host, *args, **kwargs)
+
+    async def main() -> None:
+        a, b = names_of("ab")
+        b = b.replace("127.0.0.1", "moved.example")
+        left = Knot(a, seeds=[b], config=LinkConfig.local())
+        async with running(Knot(b, config=LinkConfig(listen_host="127.0.0.1")), left):
+            await left.until_linked(b)
+            assert next(addresses, None) is None
+
+    monkeypatch.setattr(socket, "getaddrinfo", moving)
     run_on("asyncio", main())
 
 
