@@ -144,6 +144,23 @@ async def failover_seconds(preset: str, rounds: int, store: str = "raft") -> lis
     return seconds
 
 
+async def etcd_failover_seconds(rounds: int) -> list[float]:
+    """Return the seconds from the SIGKILL of etcd's leader until the next registration succeeds."""
+    seconds: list[float] = []
+    for _ in range(rounds):
+        with TemporaryDirectory() as folder:
+            async with (
+                etcd.Etcd(Path(folder)) as members,
+                Cluster(Path(folder), "lan", members.address) as cluster,
+            ):
+                leader = await members.leader()
+                started = time.perf_counter()
+                members.members[leader].send_signal(signal.SIGKILL)
+                await cluster.children[0].ask("write")
+                seconds.append(time.perf_counter() - started)
+    return seconds
+
+
 async def failover_rows() -> list[Row]:
     rows = []
     for preset in ("lan", "local"):
@@ -154,6 +171,8 @@ async def failover_rows() -> list[Row]:
         title = "leader killed → next write"
         rows.append(measured(title, "quorate, store pysyncobj", "s", seconds, "preset lan"))
     if etcd.installed():
+        seconds = await etcd_failover_seconds(PEER_FAILOVER_ROUNDS)
+        rows.append(measured("leader killed → next write", "quorate, store etcd", "s", seconds, "preset lan"))
         with TemporaryDirectory() as folder:
             seconds = await etcd.failover(Path(folder), PEER_FAILOVER_ROUNDS)
             rows.append(measured("leader killed → next write", "etcd", "s", seconds, "default timeouts"))
