@@ -9,7 +9,6 @@ import gc
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
-from quorate.collector import COLLECTOR
 from quorate.consensus.engines.client.applier import Applied, Applier
 from quorate.consensus.raft import Configuration, EntryBatch
 from quorate.consensus.raft.types import TermRun
@@ -18,6 +17,7 @@ from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import Event, Put
 from quorate.consensus.watches import Watches, differences
 from quorate.core import RealClock
+from quorate.core.runtime.collector import COLLECTOR
 
 from .table import Row, measured
 

@@ -1,11 +1,12 @@
 """How a node finds its cluster, and the store that it shares with it.
 
-With the built-in store, a node with a data directory has a replica. Without one, it is a member, which uses the replicas of
-others. A node that is alone and has no data directory keeps its store in memory.
+With the built-in store, a node with a data directory has a replica, unless its role says otherwise. A node without a replica is a
+member, which uses those of others. A node that is alone and has no data directory keeps its store in memory.
 """
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
@@ -19,6 +20,7 @@ from quorate.consensus import (
     StoreChannel,
     Timing,
     VoterPlan,
+    WrongDataDir,
 )
 from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress, without_password
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
@@ -42,11 +44,75 @@ log = logging.getLogger("quorate.consensus")
 
 AnyStore = MemoryStore | RaftStore | MemberStore | Store
 Engine = Literal["raft", "pysyncobj", "memory"] | EtcdAddress
+Role = Literal["voter", "member"]
 _SHARED, _NAMES, _PACE = "shared store", "names in", "election"  # features, or how they begin
 REPLICATED = {
     "raft": Raft,
     "pysyncobj": PySyncObjCore,
 }  # the engines that keep a log on the cluster's own nodes
+
+
+@dataclass(frozen=True, slots=True)
+class StoreSetup:
+    """How a node takes part in its store.
+
+    It finds its cluster through `contacts`. It `keeps_log` if it has a replica, and `joins` if it looks for a store that others have.
+    """
+
+    engine: Engine
+    plan: VoterPlan
+    contacts: tuple[str, ...]
+    keeps_log: bool
+    joins: bool
+
+    @property
+    def shared(self) -> bool:
+        """Whether the store is not just in the node's own memory."""
+        return self.keeps_log or self.joins
+
+
+def store_setup(
+    name: str,
+    *,
+    store: str,
+    role: str | None,
+    voters: Sequence[str] | int,
+    cluster: Sequence[str],
+    has_directory: bool,
+    discovers: bool,
+) -> StoreSetup:
+    """What these arguments of a node mean together. Raises `ConfigError`."""
+    plan, contacts = _planned(name, voters, listed_nodes("cluster", cluster))
+    engine = chosen_engine(store, voters, cluster)
+    replicated = engine in REPLICATED
+    keeps_log = has_directory and replicated and role != "member"
+    finds = discovers and replicated
+    joins = bool(set(contacts) - {name}) or isinstance(engine, EtcdAddress) or (finds and not keeps_log)
+    if role not in (None, "voter", "member"):
+        raise ConfigError(
+            f"role must be voter or member, not {role!r}. What a node is for belongs in `roles`"
+        )
+    if role == "voter" and not replicated:
+        raise ConfigError(f"{name} cannot be a voter, because its store is {without_password(store)}")
+    if role == "member" and name in contacts:
+        raise ConfigError(f"{name} is a member, so it cannot be in its own list of `voters` or `cluster`")
+    if role == "member" and not joins:
+        raise ConfigError(
+            f"{name} is a member, so it needs a cluster to join: use cluster= (on the command line: --cluster)"
+        )
+    if not keeps_log and (role == "voter" or len(plan.founders) > 1):
+        raise ConfigError(
+            f"{name} is a voter, which keeps the log on disk: give it a data directory of its own, with data_dir="
+            " (on the command line: --data-dir)"
+        )
+    if has_directory and replicated and NodeName.parse(name, own=True).port == 0:
+        raise ConfigError(f"{name} has a data directory, so it needs a fixed port: app@host:port")
+    if finds and keeps_log and not contacts:
+        raise ConfigError(
+            f"{name} finds other nodes by discovery, and keeps the log: use cluster= or voters= to name the nodes that found "
+            "the cluster (on the command line: --cluster or --voters)"
+        )
+    return StoreSetup(engine, plan, contacts, keeps_log, joins)
 
 
 def chosen_engine(store: str, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
@@ -84,17 +150,18 @@ def without_etcd(error: ImportError) -> ConfigError:
     return ConfigError(f"the store in etcd needs more packages: pip install 'quorate[etcd]' ({error})")
 
 
-def features_of(engine: Engine, timing: Timing, *, shared: bool) -> frozenset[str]:
-    """What a node says of its store when it is linked. `shared`: it is not just in the node's own memory."""
+def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
+    """What a node says of its store when it is linked."""
+    engine = setup.engine
     pace = f"{_PACE} {timing.election_s:g} s, session {timing.session_ttl_s:g} s"
     where = f"etcd at {engine.prefix.decode()}" if isinstance(engine, EtcdAddress) else "the cluster itself"
-    return frozenset({pace, *([_SHARED, f"{_NAMES} {where}"] if shared else [])})
+    return frozenset({pace, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
 
 
-def warn_of_peer(name: str, own: frozenset[str], peer: Peer, joins: bool, clustered: bool) -> None:
+def warn_of_peer(name: str, own: frozenset[str], peer: Peer, setup: StoreSetup) -> None:
     """Log what keeps the node `name` from sharing a store with a peer. `own` are its features."""
     missing = " ".join(own - peer.features)
-    if joins and _SHARED in missing:
+    if setup.joins and _SHARED in missing:
         text = "%s keeps its store in memory, so %s cannot join it. Start it with a data directory"
         log.warning(text, peer.name, name)
     elif _SHARED in peer.features and _NAMES in missing:
@@ -104,7 +171,7 @@ def warn_of_peer(name: str, own: frozenset[str], peer: Peer, joins: bool, cluste
             peer.name,
             name,
         )
-    if clustered and _PACE in missing:
+    if (setup.contacts or setup.keeps_log) and _PACE in missing:
         log.warning(
             "%s has another preset (or timing) than %s. All nodes of a cluster need the same one, or they take each other "
             "for dead",
@@ -121,7 +188,7 @@ def listed_nodes(what: str, nodes: Sequence[str]) -> tuple[str, ...]:
     return tuple(nodes)
 
 
-def planned(
+def _planned(
     name: str, voters: Sequence[str] | int, cluster: tuple[str, ...]
 ) -> tuple[VoterPlan, tuple[str, ...]]:
     """Return who should vote, and the nodes through which this one finds its cluster. Raises `ConfigError`."""
@@ -152,15 +219,12 @@ async def open_store(
     node: ProcessNode,
     links: Links,
     data_dir: DataDir | None,
-    engine: Engine,
-    plan: VoterPlan,
-    contacts: Sequence[str],
-    joins: bool,
+    setup: StoreSetup,
     timing: Timing,
     snapshot_after_bytes: int,
 ) -> AnyStore:
     """Open the store of a node that is open. Raises `DataDirError` and its subclasses."""
-    runtime = node.runtime
+    runtime, engine, contacts = node.runtime, setup.engine, setup.contacts
     store: RaftStore | MemberStore
     if isinstance(engine, EtcdAddress):
         etcd = ",".join(engine.members).encode() + engine.prefix
@@ -168,16 +232,21 @@ async def open_store(
         return _etcd_store(Holder(node.name, node.creation, record), engine, runtime, timing)
     if engine == "memory":
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
-    if data_dir is not None:
+    if data_dir is not None and setup.keeps_log:
         store = await RaftStore.open(
             name=node.name,
             data_dir=data_dir,
             clock=runtime.clock,
             entropy=runtime.entropy,
             transport=_Wire(node, links, contacts),
-            config=RaftStoreConfig(plan, timing, snapshot_after_bytes, REPLICATED[engine]),
+            config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, REPLICATED[engine]),
         )
-    elif joins:
+    elif data_dir is not None and data_dir.cluster_id:
+        raise WrongDataDir(
+            f"{data_dir.disk.describe()} has the log of a cluster, which may count on the vote of {node.name}. Start the node "
+            "as a voter. Or remove it from the cluster (`quorate members remove`), and give it an empty directory"
+        )
+    elif setup.joins:
         store = MemberStore(
             name=node.name,
             creation=node.creation,

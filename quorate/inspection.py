@@ -83,7 +83,19 @@ def _summary(node: ProcessNode, pid: Pid) -> dict[str, Any] | None:
 def member(found: Member, leader: str | None) -> dict[str, Any]:
     """Describe a node of a cluster whose nodes do not keep the store."""
     role = "leader" if found.node == leader else "member"
-    return {"node": found.node, "role": role, "running": True, "behind": 0, "tags": dict(found.tags)}
+    return {"node": found.node, "role": role, "running": True, "behind": 0} | labels(found)
+
+
+def labels(found: Member | None) -> dict[str, Any]:
+    """Describe what a node says about itself. One without a session says nothing."""
+    if found is None:
+        return {"roles": [], "zone": "", "version": "", "tags": {}}
+    return {
+        "roles": sorted(found.roles),
+        "zone": found.zone,
+        "version": found.version,
+        "tags": dict(found.tags),
+    }
 
 
 def singleton(found: SingletonStatus) -> dict[str, Any]:

@@ -1,25 +1,25 @@
 """The nodes of a cluster, as the store knows them: a record per node, which ends with its session."""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from quorate.consensus import Event, KeyValue, Store, Watch
 from quorate.core import Codec, ConfigError, DecodeError, NodeName
 from quorate.core.values.address import is_loopback
-from quorate.registry import MEMBERS, decode_member
+from quorate.registry import MEMBERS, Labels, decode_member
 
 log = logging.getLogger("quorate.node")
 
-TAGS_LIMIT = 64
-TAG_LIMIT = 255  # characters
+LABELS_LIMIT = 64  # roles, and as many tags
+LABEL_LIMIT = 255  # characters
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node with a session. `creation` identifies its start. `weight` and `tags` are those of its `Node`.
+    """A node with a session. `node` is its name, with its address. `creation` identifies its start.
 
-    While it is `draining`, it gets no singletons.
+    While it is `draining`, it gets no singletons. The other fields are the arguments of its `Node`.
     """
 
     node: str
@@ -27,6 +27,9 @@ class Member:
     weight: float
     draining: bool
     tags: Mapping[str, str] = field(default_factory=dict)
+    roles: frozenset[str] = frozenset()
+    zone: str = ""
+    version: str = ""
 
 
 class Members:
@@ -60,7 +63,17 @@ class Members:
         except DecodeError as error:
             log.error("cannot decode the record %r, so it is ignored: %s", item.key, error)
             return None
-        return Member(record.node, record.creation, record.weight, record.draining, dict(record.tags))
+        labels = record.labels
+        return Member(
+            record.node,
+            record.creation,
+            record.weight,
+            record.draining,
+            dict(labels.tags),
+            frozenset(labels.roles),
+            labels.zone,
+            labels.version,
+        )
 
 
 def warn_of_loopback(name: str, contacts: Sequence[str]) -> None:
@@ -74,11 +87,18 @@ def warn_of_loopback(name: str, contacts: Sequence[str]) -> None:
         )
 
 
-def checked_tags(tags: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Return tags as sorted pairs. Raises `ConfigError`."""
-    for part in (*tags, *tags.values()):
-        if not isinstance(part, str) or len(part) > TAG_LIMIT:
-            raise ConfigError(f"a tag must be a str of at most {TAG_LIMIT} characters, not {part!r:.300}")
-    if len(tags) > TAGS_LIMIT:
-        raise ConfigError(f"a node has at most {TAGS_LIMIT} tags, not {len(tags)}")
-    return tuple(sorted(tags.items()))
+def checked_labels(roles: Collection[str], zone: str, version: str, tags: Mapping[str, str]) -> Labels:
+    """Return these arguments of a node for its record. Raises `ConfigError`."""
+    if isinstance(roles, str):
+        raise ConfigError(f"roles must be a list, not one string: use roles={[roles]}")
+    texts = {"a role": roles, "the zone": [zone], "the version": [version], "a tag": [*tags, *tags.values()]}
+    for what, parts in texts.items():
+        for part in parts:
+            if not isinstance(part, str) or len(part) > LABEL_LIMIT:
+                raise ConfigError(
+                    f"{what} must be a str of at most {LABEL_LIMIT} characters, not {part!r:.300}"
+                )
+    for what, count in (("roles", len(roles)), ("tags", len(tags))):
+        if count > LABELS_LIMIT:
+            raise ConfigError(f"a node has at most {LABELS_LIMIT} {what}, not {count}")
+    return Labels(tuple(sorted(set(roles))), zone, version, tuple(sorted(tags.items())))

@@ -12,7 +12,7 @@ directory is released last.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -38,7 +38,6 @@ from quorate.core import (
     Discovery,
     LinkConfig,
     Links,
-    NodeName,
     NoProcess,
     Peer,
     Pid,
@@ -50,6 +49,7 @@ from quorate.core import (
     Timer,
     timeout,
 )
+from quorate.core.runtime.collector import COLLECTOR, COLLECTOR_S
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.hashing import WEIGHT_LIMIT
@@ -67,16 +67,14 @@ from .backups import Backups
 from .cluster_store import (
     REPLICATED,
     AnyStore,
-    Engine,
-    chosen_engine,
+    Role,
     features_of,
     listed_nodes,
     open_store,
-    planned,
+    store_setup,
     warn_of_peer,
 )
-from .collector import COLLECTOR, COLLECTOR_S
-from .members import Member, Members, checked_tags, warn_of_loopback
+from .members import Member, Members, checked_labels, warn_of_loopback
 from .outage import MAJORITY_LOST, Outage, cookie_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 
@@ -114,6 +112,8 @@ class Node(ProcessNode):
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
       memory.
+    * `role`: a `"voter"` keeps the log and may get a vote; that is the default for a node with a data directory. A
+      `"member"` does neither. If it has a data directory, it keeps only states of its singletons there.
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
       `docs/engines.md` for the others.
       `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.
@@ -125,7 +125,8 @@ class Node(ProcessNode):
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons, 0 for none.
-    * `tags`: what other nodes can read about this one in `members()`, for example `{"zone": "eu-1a"}`.
+    * `roles`, `zone`, `version`, `tags`: what other nodes can read about this one in `members()`: what it is for, where it
+      runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
     * `processes`: settings for processes, such as the limit of their mailboxes.
@@ -150,12 +151,16 @@ class Node(ProcessNode):
         voters: Sequence[str] | int = (),
         cluster: Sequence[str] = (),
         data_dir: str | Path | None = None,
+        role: Role | None = None,
         store: str = "raft",
         seeds: Sequence[str] = (),
         discovery: Discovery | None = None,
         exports: Sequence[Any] = (),
         applications: Sequence[Application] = (),
         weight: float = 1.0,
+        roles: Collection[str] = (),
+        zone: str = "",
+        version: str = "",
         tags: Mapping[str, str] | None = None,
         listen_host: str | None = None,
         preset: Preset | str = Preset.LAN,
@@ -177,25 +182,16 @@ class Node(ProcessNode):
         if snapshot_after_bytes < 1:
             raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {snapshot_after_bytes}")
         self._snapshot_after_bytes = snapshot_after_bytes
-        self._plan, self._contacts = planned(name, voters, listed_nodes("cluster", cluster))
-        self._engine: Engine = chosen_engine(store, voters, cluster)
         self._has_directory = data_dir is not None or (runtime is not None and runtime.disk is not None)
-        self._keeps_log = self._has_directory and self._engine in REPLICATED
-        if data_dir is not None and self._keeps_log and NodeName.parse(name, own=True).port == 0:
-            raise ConfigError(f"{name} has a data directory, so it needs a fixed port: app@host:port")
-        finds = discovery is not None and self._engine in REPLICATED
-        contacts = bool(set(self._contacts) - {name}) or isinstance(self._engine, EtcdAddress)
-        self._joins = contacts or (finds and not self._keeps_log)
-        if finds and data_dir is not None and not self._contacts:
-            raise ConfigError(
-                f"{name} finds other nodes by discovery, and keeps the log: use cluster= or voters= to name the nodes that found "
-                "the cluster (on the command line: --cluster or --voters)"
-            )
-        if not self._keeps_log and len(self._plan.founders) > 1:
-            raise ConfigError(
-                f"{name} is a voter, which keeps the log on disk: give it a data directory of its own, with data_dir="
-                " (on the command line: --data-dir)"
-            )
+        self._setup = store_setup(
+            name,
+            store=store,
+            role=role,
+            voters=voters,
+            cluster=cluster,
+            has_directory=self._has_directory,
+            discovers=discovery is not None,
+        )
         try:
             times = times_of(Preset(preset))
         except ValueError:
@@ -213,18 +209,16 @@ class Node(ProcessNode):
         self._discovery = discovery
         self._timing = timing or times.timing
         self._link_config = links or times.links
-        self._features = features_of(self._engine, self._timing, shared=self._keeps_log or self._joins)
+        self._features = features_of(self._setup, self._timing)
         if listen_host is not None:
             self._link_config = replace(self._link_config, listen_host=listen_host)
-        if (
-            self._keeps_log or self._joins
-        ) and self._link_config.control_frame_limit_bytes < MESSAGE_LIMIT_BYTES:
+        if self._setup.shared and self._link_config.control_frame_limit_bytes < MESSAGE_LIMIT_BYTES:
             raise ConfigError(
                 f"control_frame_limit_bytes is {self._link_config.control_frame_limit_bytes}, but the nodes exchange "
                 f"messages of up to {MESSAGE_LIMIT_BYTES} bytes: set it to {MESSAGE_LIMIT_BYTES} or more"
             )
         self._weight = weight
-        self._tags = checked_tags(tags or {})
+        self._labels = checked_labels(roles, zone, version, tags or {})
         self._to_start = tuple(applications)
         for thing in exports:
             self.export(thing)
@@ -316,7 +310,7 @@ class Node(ProcessNode):
 
     def _why_never_ready(self) -> Exception | None:
         problems = {} if self._layer is None else self._layer.problems()
-        others = [name for name in self._contacts if name != self.name]
+        others = [name for name in self._setup.contacts if name != self.name]
         return self._failed or cookie_refused(others, problems)
 
     def health(self) -> Health:
@@ -332,7 +326,7 @@ class Node(ProcessNode):
     def _why_not_ready(self, *, briefly: bool = False) -> str:
         links = None if briefly else self._layer
         problems = {} if links is None else links.problems()
-        why = what_is_missing(self.name, self.store, self.nodes(), self._contacts, problems)
+        why = what_is_missing(self.name, self.store, self.nodes(), self._setup.contacts, problems)
         unfound = "" if links is None else links.discovery_problem
         return f"discovery failed: {unfound}; {why}" if unfound else why
 
@@ -391,27 +385,19 @@ class Node(ProcessNode):
             listener=self,
             seeds=self._seeds,
             # Nodes that share an etcd find each other there.
-            discovery=None if isinstance(self._engine, EtcdAddress) else self._discovery,
+            discovery=None if isinstance(self._setup.engine, EtcdAddress) else self._discovery,
             config=self._link_config,
             features=self._features,
-            on_demand=not self._keeps_log and self._joins,
+            on_demand=not self._setup.keeps_log and self._setup.joins,
         )
         self.attach(self._layer)
         await super().open()
         self._store = await open_store(
-            self,
-            self._layer,
-            self._data_dir,
-            self._engine,
-            self._plan,
-            self._contacts,
-            self._joins,
-            self._timing,
-            self._snapshot_after_bytes,
+            self, self._layer, self._data_dir, self._setup, self._timing, self._snapshot_after_bytes
         )
         self._store.subscribe_failure(self._has_failed)
         if self._weight:
-            warn_of_loopback(self.name, self._contacts)
+            warn_of_loopback(self.name, self._setup.contacts)
         # The links log their problems themselves.
         why = partial(self._why_not_ready, briefly=True)
         self._outage = Outage(self.name, runtime.clock, self._store.session, why)
@@ -421,13 +407,13 @@ class Node(ProcessNode):
             self._store,
             disk=runtime.disk if self._data_dir is not None else None,
             weight=self._weight,
-            tags=self._tags,
+            labels=self._labels,
             listed=self.listed,
             draining=bool(self._to_start),  # singletons may need the applications
         )
         await self._singletons.start()
-        if self._keeps_log:  # otherwise, one of them is enough, and the store chooses it
-            for contact in self._contacts:
+        if self._setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
+            for contact in self._setup.contacts:
                 if contact != self.name:
                     self._layer.connect(contact)
         for application in self._to_start:
@@ -436,7 +422,7 @@ class Node(ProcessNode):
             self._singletons.begin()
 
     def link_up(self, peer: Peer, lane: SignalLane) -> None:
-        warn_of_peer(self.name, self._features, peer, self._joins, bool(self._contacts) or self._keeps_log)
+        warn_of_peer(self.name, self._features, peer, self._setup)
         super().link_up(peer, lane)
 
     def application_failed(self, error: ApplicationFailed) -> None:
@@ -525,7 +511,10 @@ class Node(ProcessNode):
     async def _take_backup(self) -> bytes:
         if not isinstance(self.store, RaftStore):
             raise ConfigError(f"{self.name} has no log. Ask a node that has one; for etcd, use etcdctl")
-        return encode_backup(await self.store.backup())
+        try:
+            return encode_backup(await self.store.backup())
+        except NoQuorum as error:
+            raise NoQuorum(f"no backup was made: {error}{MAJORITY_LOST}") from error
 
     async def _op_members(self, _: Any) -> object:
         """List the nodes that use the store. If another node leads, return `{"elsewhere": node}`."""
@@ -534,8 +523,8 @@ class Node(ProcessNode):
             return [inspection.member(member, leader) for member in self.members()]
         if not isinstance(store, RaftStore) or leader not in (None, self.name):
             return self._led_by(leader)
-        tags = {member.node: member.tags for member in self.members()}
-        found = [asdict(member) | {"tags": tags.get(member.node, {})} for member in store.members()]
+        listed = {member.node: member for member in self.members()}
+        found = [asdict(member) | inspection.labels(listed.get(member.node)) for member in store.members()]
         return found if leader else {"members": found, "problem": self._no_leader()}
 
     async def _op_change_voters(self, args: Any) -> object:

@@ -18,7 +18,7 @@ from .names.listing import Listed, names_page
 from .names.registration import Entry, Name
 from .names.registry import Registry
 from .records.keys import MEMBERS, encode_name
-from .records.members import decode_member
+from .records.members import Labels, decode_member
 from .records.statuses import DrainReport, SingletonStatus
 from .singletons.context import HostConfig
 from .singletons.service import Singletons
@@ -32,6 +32,7 @@ __all__ = [
     "DrainReport",
     "Entry",
     "HostConfig",
+    "Labels",
     "Listed",
     "Name",
     "NameTaken",

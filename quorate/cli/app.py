@@ -92,6 +92,12 @@ def node(
             help="Directory for the log of this node alone. Default: keep the store in memory.", metavar="DIR"
         ),
     ] = None,
+    role: Annotated[
+        str | None,
+        typer.Option(
+            help="voter (keeps the log, and may get a vote) or member. Default: voter if it has a data directory.",
+        ),
+    ] = None,
     store: Annotated[
         str,
         typer.Option(
@@ -118,10 +124,18 @@ def node(
         ),
     ] = None,
     weight: Annotated[float, typer.Option(help="The node's share of the singletons; 0 for none.")] = 1.0,
+    roles: Annotated[
+        list[str] | None,
+        typer.Option(help="What this node is for, such as web,jobs; for `quorate members`.", metavar="NAMES"),
+    ] = None,
+    zone: Annotated[str, typer.Option(help="Where this node runs; for `quorate members`.")] = "",
+    app_version: Annotated[
+        str, typer.Option(help="The version of your application; for `quorate members`.")
+    ] = "",
     tag: Annotated[
         list[str] | None,
         typer.Option(
-            help="Something to say about this node in `quorate members`; repeatable.", metavar="KEY=VALUE"
+            help="Anything else about this node for `quorate members`; repeatable.", metavar="KEY=VALUE"
         ),
     ] = None,
     listen_host: Annotated[
@@ -129,6 +143,9 @@ def node(
         typer.Option(
             help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
         ),
+    ] = None,
+    metrics: Annotated[
+        str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
     ] = None,
     drain_s: Annotated[
         float, typer.Option(min=0.0, help="How long SIGTERM waits for the handoff, in seconds.")
@@ -150,13 +167,18 @@ def node(
         voters=_voters(voters),
         cluster=_split(cluster),
         data_dir=data_dir,
+        role=role,
         store=store,
         cookie_file=cookie_file,
         preset=preset,
         exports=list(export or ()),
         applications=list(application or ()),
         weight=weight,
+        roles=_split(roles),
+        zone=zone,
+        version=app_version,
         tags=_tags(tag),
+        metrics=metrics,
         listen_host=listen_host,
         drain_s=drain_s,
         json=json,

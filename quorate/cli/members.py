@@ -52,12 +52,14 @@ def _print(found: list[dict[str, Any]], json: bool) -> None:
     if json:
         output.print_json(found)
         return
-    rows = [[row["node"], row["role"], _state(row), _tags(row)] for row in found]
-    output.print_rows(("node", "role", "state", "tags" if any(row[3] for row in rows) else ""), rows)
+    rows = [[row["node"], row["role"], _state(row), _labels(row)] for row in found]
+    output.print_rows(("node", "role", "state", "labels" if any(row[3] for row in rows) else ""), rows)
 
 
-def _tags(row: dict[str, Any]) -> str:
-    return ", ".join(f"{key}={value}" for key, value in (row.get("tags") or {}).items())
+def _labels(row: dict[str, Any]) -> str:
+    pairs = [(key, row[key]) for key in ("zone", "version") if row.get(key)]
+    pairs += (row.get("tags") or {}).items()
+    return ", ".join([*row.get("roles", ()), *(f"{key}={value}" for key, value in pairs)])
 
 
 def _state(row: dict[str, Any]) -> str:

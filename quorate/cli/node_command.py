@@ -9,13 +9,14 @@ import asyncio
 import contextlib
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
+from quorate.cluster_store import Role
 from quorate.consensus import StoreError
-from quorate.core import Application, ConfigError, LinkError, NodeLost, NodeUp, Timer, resolve_cookie
+from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp, Timer, resolve_cookie
 from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.core.runtime.systemd import ServiceManager
 from quorate.discovery import parse
@@ -41,12 +42,17 @@ class NodeOptions:
     voters: list[str] | int = field(default_factory=list)
     cluster: list[str] = field(default_factory=list)
     data_dir: Path | None = None
+    role: str | None = None
     store: str = "raft"
     cookie_file: Path | None = None
     preset: str = "lan"
     exports: list[str] = field(default_factory=list)
     applications: list[str] = field(default_factory=list)
     weight: float = 1.0
+    roles: list[str] = field(default_factory=list)
+    zone: str = ""
+    version: str = ""
+    metrics: str | None = None
     tags: dict[str, str] = field(default_factory=dict)
     listen_host: str | None = None
     drain_s: float = DRAIN_S
@@ -103,17 +109,49 @@ async def serve(options: NodeOptions) -> int:
         voters=options.voters,
         cluster=options.cluster,
         data_dir=options.data_dir,
+        role=cast(Role | None, options.role),  # the node checks it
         store=options.store,
         exports=load_all("--export", options.exports),
         applications=[_application(found) for found in load_all("--application", options.applications)],
         weight=options.weight,
+        roles=options.roles,
+        zone=options.zone,
+        version=options.version,
         tags=options.tags,
         listen_host=options.listen_host,
         preset=options.preset,
     )
     orders = Orders()
     with orders.from_signals():
-        return await _Serving(node, options, orders).run()
+        async with _metrics(node, options.metrics):
+            return await _Serving(node, options, orders).run()
+
+
+@contextlib.asynccontextmanager
+async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
+    """Serve the node's metrics at an address, if there is one. Raises `ConfigError`, `CommandFailed`."""
+    if at is None:
+        yield
+        return
+    address = Address.parse(at)
+    try:
+        from prometheus_client import start_http_server
+
+        from quorate.metrics import NodeCollector
+    except ImportError as error:
+        raise ConfigError(
+            f"--metrics needs another package: pip install 'quorate[metrics]' ({error})"
+        ) from error
+    try:
+        server, _ = start_http_server(address.port, address.host)
+    except OSError as error:
+        raise CommandFailed(f"cannot serve metrics at {address}: {error.strerror or error}") from error
+    try:
+        with NodeCollector(node):
+            yield
+    finally:
+        await asyncio.to_thread(server.shutdown)
+        server.server_close()
 
 
 def _application(found: Any) -> Application:

@@ -13,6 +13,19 @@ from .keys import MEMBERS
 
 
 @dataclass(frozen=True, slots=True)
+class Labels:
+    """What an application says about its node. `roles` and `tags` are sorted."""
+
+    roles: tuple[str, ...] = ()
+    zone: str = ""
+    version: str = ""
+    tags: tuple[tuple[str, str], ...] = ()
+
+
+NO_LABELS = Labels()
+
+
+@dataclass(frozen=True, slots=True)
 class Member:
     """A node whose session is alive. `host` is its process that runs singletons, `exports` the classes it can run.
 
@@ -33,13 +46,13 @@ class Member:
     exports: frozenset[str] = frozenset()
     session: int = 0
     nothing_before: int = 0
-    tags: tuple[tuple[str, str], ...] = ()
+    labels: Labels = NO_LABELS
     since: int = 0
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
         return other is not None and self == replace(
-            other, nothing_before=self.nothing_before, since=self.since, tags=self.tags
+            other, nothing_before=self.nothing_before, since=self.since, labels=self.labels
         )
 
     def takes(self, kind: str) -> bool:
@@ -54,8 +67,10 @@ def member_key(node: str) -> bytes:
 def encode_member(codec: Codec, member: Member) -> bytes:
     exports = sorted(member.exports)
     weight = float(member.weight)
-    tags = [part for tag in member.tags for part in tag]
-    later = member.nothing_before, tags, member.since
+    labels = member.labels
+    later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
+    if labels.roles or labels.zone or labels.version:
+        later += [list(labels.roles), labels.zone, labels.version]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -78,7 +93,12 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
             tags = more[1] if len(more) > 1 and isinstance(more[1], list) else []
             pairs = tuple(zip(map(str, tags[::2]), map(str, tags[1::2]), strict=False))
             since = more[2] if len(more) > 2 and type(more[2]) is int else 0
+            match more[3:]:
+                case [list(roles), str(zone), str(version), *_]:
+                    labels = Labels(tuple(map(str, roles)), zone, version, pairs)
+                case _:
+                    labels = Labels(tags=pairs)
             return Member(
-                node, creation, host, weight, draining, kinds, item.session, nothing_before, pairs, since
+                node, creation, host, weight, draining, kinds, item.session, nothing_before, labels, since
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

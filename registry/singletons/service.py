@@ -39,7 +39,7 @@ from quorate.registry.records.keys import (
     is_partition,
     partition_of,
 )
-from quorate.registry.records.members import Member, encode_member, member_key
+from quorate.registry.records.members import NO_LABELS, Labels, Member, encode_member, member_key
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus
@@ -75,7 +75,7 @@ class Singletons:
         disk: Disk | None = None,
         weight: float = 1.0,
         draining: bool = False,
-        tags: tuple[tuple[str, str], ...] = (),
+        labels: Labels = NO_LABELS,
         listed: bool = True,
         config: HostConfig | None = None,
         max_moves: int = MAX_MOVES,
@@ -86,7 +86,7 @@ class Singletons:
         self._clock = node.runtime.clock
         self._codec = node.kernel.codec
         self._weight = weight
-        self._tags = tags
+        self._labels = labels
         self._listed = listed  # whether this node is in the table of members
         self._draining = draining
         self._drained = False  # until the node restarts
@@ -488,7 +488,7 @@ class Singletons:
             self.draining,
             self._host.kinds(),
             nothing_before=self._nothing_before,
-            tags=self._tags,
+            labels=self._labels,
             since=0 if self._parking.any_aside else self._first_session,
         )
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 import quorate
-from quorate.collector import COUNT_S, GROWTH_BYTES, RECENT_LIMIT, THRESHOLDS, Collector
 from quorate.core import LinkError
+from quorate.core.runtime.collector import COUNT_S, GROWTH_BYTES, RECENT_LIMIT, THRESHOLDS, Collector
 from tests.support import run
 
 from .test_node import names
@@ -90,7 +90,7 @@ def test_a_cycle_that_has_survived_collections_is_freed_with_what_it_holds() -> 
 
 
 def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.collector.RECENT_LIMIT", 0)
+    monkeypatch.setattr("quorate.core.runtime.collector.RECENT_LIMIT", 0)
     collector = Collector()
     collector.tune()
     try:
@@ -167,7 +167,7 @@ def test_few_large_objects_are_collected_before_they_take_ever_more_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     size_bytes, alive, peak = 10_000, list[weakref.ref[Link]](), [0]
-    monkeypatch.setattr("quorate.collector.peak_bytes", lambda: peak[0])
+    monkeypatch.setattr("quorate.core.runtime.collector.peak_bytes", lambda: peak[0])
     collector = Collector()
     collector.tune()
     try:

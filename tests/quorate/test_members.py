@@ -64,15 +64,16 @@ def test_nodes_hear_who_comes_changes_and_goes(tmp_path: Path) -> None:
     async def main() -> None:
         (a,) = await names("a")
         seen: asyncio.Queue[tuple[quorate.Member | None, quorate.Member | None]] = asyncio.Queue()
-        async with node(a, [], tmp_path, tags={"zone": "x"}) as keeper:
+        async with node(a, [], tmp_path, tags={"gpu": "yes"}) as keeper:
             watch = keeper.monitor_members(lambda before, now: seen.put_nowait((before, now)))
             if not keeper.members():
                 await seen.get()
-            assert [(one.node, one.tags) for one in keeper.members()] == [(a, {"zone": "x"})]
-            async with worker([a], tags={"zone": "y", "role": "web"}, weight=0.5) as one:
+            assert [(one.node, one.tags) for one in keeper.members()] == [(a, {"gpu": "yes"})]
+            async with worker([a], roles=["web", "jobs"], zone="y", version="2.4", weight=0.5) as one:
                 before, now = await seen.get()
                 assert before is None and now is not None
-                assert (now.node, now.weight, now.tags["role"]) == (one.name, 0.5, "web")
+                assert (now.node, now.weight) == (one.name, 0.5)
+                assert (sorted(now.roles), now.zone, now.version) == (["jobs", "web"], "y", "2.4")
                 await one.drain(5)
                 before, now = await seen.get()
                 assert before is not None and now is not None and now.draining and not before.draining
@@ -89,6 +90,38 @@ def test_nodes_hear_who_comes_changes_and_goes(tmp_path: Path) -> None:
 def test_tags_that_are_none_are_refused(tags: Any) -> None:
     with pytest.raises(quorate.ConfigError, match="tag"):
         quorate.Node("a@h:1", cookie="x", tags=tags)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"roles": "web"}, r"use roles=\['web'\]"),
+        ({"roles": [1]}, "a role must be a str"),
+        ({"zone": None}, "the zone must be a str"),
+        ({"version": 2.4}, "the version must be a str"),
+        ({"role": "web"}, "role must be voter or member, not 'web'"),
+        ({"role": "voter"}, "give it a data directory"),
+        ({"role": "voter", "store": "memory", "data_dir": "unused"}, "cannot be a voter"),
+        ({"role": "member"}, "needs a cluster to join"),
+        ({"role": "member", "voters": ["a@h:1", "b@h:1", "c@h:1"]}, "cannot be in its own list"),
+    ],
+)
+def test_roles_and_labels_that_make_no_sense_are_refused(arguments: dict[str, Any], message: str) -> None:
+    with pytest.raises(quorate.ConfigError, match=message):
+        quorate.Node("a@h:1", cookie="x", **arguments)
+
+
+def test_the_data_directory_of_a_voter_is_refused_for_a_member(tmp_path: Path) -> None:
+    async def main() -> None:
+        a, b = await names("a", "b")
+        async with node(a, [], tmp_path, role="voter") as voter:
+            await voter.ready()
+        with pytest.raises(quorate.DataDirError, match="may count on the vote"):
+            await node(a, [], tmp_path, role="member", cluster=[b]).open()
+        async with node(a, [], tmp_path, role="voter") as voter:
+            await voter.ready()
+
+    run(main())
 
 
 def test_a_member_says_that_it_waits_for_its_cluster() -> None:

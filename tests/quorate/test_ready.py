@@ -110,6 +110,10 @@ def test_when_two_of_three_data_directories_are_lost_the_third_node_says_how_to_
             health = sim.node("n1").health()
             assert "the data directories of sim@n2:9000, sim@n3:9000 are new" in health.why
             assert health.why.endswith("If a majority is lost for good, see `quorate recover --help`")
+            with pytest.raises(
+                quorate.NoQuorum, match=r"no backup was made: .* see `quorate recover --help`"
+            ):
+                await sim.node("n1")._take_backup()
 
     simulate(main)
 
