@@ -1,7 +1,7 @@
 """How a node finds its cluster, and the store that it shares with it.
 
-With the built-in store, a node with a data directory has a replica, unless its role says otherwise. A node without a replica is a
-member, which uses those of others. A node that is alone and has no data directory keeps its store in memory.
+With the built-in store, a node with a data directory has a replica. Without one, it is a member, which uses the replicas of
+others. A node that is alone and has no data directory keeps its store in memory.
 """
 
 import logging
@@ -20,7 +20,6 @@ from quorate.consensus import (
     StoreChannel,
     Timing,
     VoterPlan,
-    WrongDataDir,
 )
 from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress, without_password
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
@@ -85,7 +84,7 @@ def store_setup(
     plan, contacts = _planned(name, voters, listed_nodes("cluster", cluster))
     engine = chosen_engine(store, voters, cluster)
     replicated = engine in REPLICATED
-    keeps_log = has_directory and replicated and role != "member"
+    keeps_log = has_directory and replicated
     finds = discovers and replicated
     joins = bool(set(contacts) - {name}) or isinstance(engine, EtcdAddress) or (finds and not keeps_log)
     if role not in (None, "voter", "member"):
@@ -94,6 +93,8 @@ def store_setup(
         )
     if role == "voter" and not replicated:
         raise ConfigError(f"{name} cannot be a voter, because its store is {without_password(store)}")
+    if role == "member" and keeps_log:
+        raise ConfigError(f"{name} is a member, which keeps no log: start it without a data directory")
     if role == "member" and name in contacts:
         raise ConfigError(f"{name} is a member, so it cannot be in its own list of `voters` or `cluster`")
     if role == "member" and not joins:
@@ -105,7 +106,7 @@ def store_setup(
             f"{name} is a voter, which keeps the log on disk: give it a data directory of its own, with data_dir="
             " (on the command line: --data-dir)"
         )
-    if has_directory and replicated and NodeName.parse(name, own=True).port == 0:
+    if keeps_log and NodeName.parse(name, own=True).port == 0:
         raise ConfigError(f"{name} has a data directory, so it needs a fixed port: app@host:port")
     if finds and keeps_log and not contacts:
         raise ConfigError(
@@ -232,7 +233,7 @@ async def open_store(
         return _etcd_store(Holder(node.name, node.creation, record), engine, runtime, timing)
     if engine == "memory":
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
-    if data_dir is not None and setup.keeps_log:
+    if data_dir is not None:
         store = await RaftStore.open(
             name=node.name,
             data_dir=data_dir,
@@ -240,11 +241,6 @@ async def open_store(
             entropy=runtime.entropy,
             transport=_Wire(node, links, contacts),
             config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, REPLICATED[engine]),
-        )
-    elif data_dir is not None and data_dir.cluster_id:
-        raise WrongDataDir(
-            f"{data_dir.disk.describe()} has the log of a cluster, which may count on the vote of {node.name}. Start the node "
-            "as a voter. Or remove it from the cluster (`quorate members remove`), and give it an empty directory"
         )
     elif setup.joins:
         store = MemberStore(
@@ -256,6 +252,9 @@ async def open_store(
             timing=timing,
             contacts=contacts,
         )
+        store.session.subscribe(
+            lambda session, opened: _warn_of_lost_vote(node.name, store) if opened else None
+        )
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
     for channel in StoreChannel:
@@ -263,6 +262,15 @@ async def open_store(
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
+
+
+def _warn_of_lost_vote(name: str, store: Store) -> None:
+    if name in store.status().voters:
+        log.warning(
+            "%s is a voter of its cluster, but was started without a data directory, so it cannot vote, and the cluster "
+            "tolerates one failure less. Start it with its data directory, or with an empty one if that is lost",
+            name,
+        )
 
 
 def _etcd_store(holder: Holder, address: EtcdAddress, runtime: Runtime, timing: Timing) -> Store:

@@ -91,12 +91,16 @@ def checked_labels(roles: Collection[str], zone: str, version: str, tags: Mappin
     """Return these arguments of a node for its record. Raises `ConfigError`."""
     if isinstance(roles, str):
         raise ConfigError(f"roles must be a list, not one string: use roles={[roles]}")
+    if not isinstance(roles, Collection):
+        raise ConfigError(f"roles must be a list, not {roles!r:.300}")
+    if not isinstance(tags, Mapping):
+        raise ConfigError(f"tags must be a dict, not {tags!r:.300}")
     texts = {"a role": roles, "the zone": [zone], "the version": [version], "a tag": [*tags, *tags.values()]}
     for what, parts in texts.items():
         for part in parts:
-            if not isinstance(part, str) or len(part) > LABEL_LIMIT:
+            if not isinstance(part, str) or len(part) > LABEL_LIMIT or not part.isprintable():
                 raise ConfigError(
-                    f"{what} must be a str of at most {LABEL_LIMIT} characters, not {part!r:.300}"
+                    f"{what} must be a str of at most {LABEL_LIMIT} printable characters, not {part!r:.300}"
                 )
     for what, count in (("roles", len(roles)), ("tags", len(tags))):
         if count > LABELS_LIMIT:

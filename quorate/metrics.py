@@ -9,6 +9,7 @@ The values are read when they are scraped, so they cost nothing in between. Each
 """
 
 import asyncio
+import os
 import threading
 from collections.abc import Iterator
 from typing import NamedTuple, Self
@@ -56,6 +57,7 @@ class NodeCollector(Collector):
         self._registry = registry
         self._loop = asyncio.get_running_loop()
         self._thread = threading.current_thread()
+        self._process = os.getpid()
 
     def __enter__(self) -> Self:
         self._registry.register(self)
@@ -79,6 +81,10 @@ class NodeCollector(Collector):
 
     def _read(self) -> list[_Sample]:
         """A node may only be used on its own loop."""
+        if os.getpid() != self._process:  # the node stays with the parent of a forked process
+            return []
+        if self._loop.is_closed():
+            return [_Sample("responsive", False)]
         if threading.current_thread() is self._thread:
             return list(self._samples())
 

@@ -112,8 +112,8 @@ class Node(ProcessNode):
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
       memory.
-    * `role`: a `"voter"` keeps the log and may get a vote; that is the default for a node with a data directory. A
-      `"member"` does neither. If it has a data directory, it keeps only states of its singletons there.
+    * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
+      The default follows from `data_dir`. With a role, arguments that do not fit it are an error.
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
       `docs/engines.md` for the others.
       `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.

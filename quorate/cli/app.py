@@ -95,7 +95,7 @@ def node(
     role: Annotated[
         str | None,
         typer.Option(
-            help="voter (keeps the log, and may get a vote) or member. Default: voter if it has a data directory.",
+            help="voter (has a data directory, and may get a vote) or member (has none). Default: follows from --data-dir.",
         ),
     ] = None,
     store: Annotated[

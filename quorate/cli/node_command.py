@@ -133,7 +133,10 @@ async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
     if at is None:
         yield
         return
-    address = Address.parse(at)
+    try:
+        address = Address.parse(at)
+    except ConfigError as error:
+        raise ConfigError(f"--metrics: {error}") from None
     try:
         from prometheus_client import start_http_server
 
@@ -144,8 +147,8 @@ async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
         ) from error
     try:
         server, _ = start_http_server(address.port, address.host)
-    except OSError as error:
-        raise CommandFailed(f"cannot serve metrics at {address}: {error.strerror or error}") from error
+    except (OSError, UnicodeError) as error:  # the second for some invalid host names
+        raise CommandFailed(f"cannot serve metrics at {address}: {error}") from error
     try:
         with NodeCollector(node):
             yield

@@ -97,11 +97,15 @@ def test_tags_that_are_none_are_refused(tags: Any) -> None:
     [
         ({"roles": "web"}, r"use roles=\['web'\]"),
         ({"roles": [1]}, "a role must be a str"),
+        ({"roles": None}, "roles must be a list"),
+        ({"tags": ["a"]}, "tags must be a dict"),
+        ({"zone": "eu\udcff"}, "the zone must be a str of at most 255 printable"),
         ({"zone": None}, "the zone must be a str"),
         ({"version": 2.4}, "the version must be a str"),
         ({"role": "web"}, "role must be voter or member, not 'web'"),
         ({"role": "voter"}, "give it a data directory"),
         ({"role": "voter", "store": "memory", "data_dir": "unused"}, "cannot be a voter"),
+        ({"role": "member", "cluster": ["b@h:1"], "data_dir": "unused"}, "without a data directory"),
         ({"role": "member"}, "needs a cluster to join"),
         ({"role": "member", "voters": ["a@h:1", "b@h:1", "c@h:1"]}, "cannot be in its own list"),
     ],
@@ -109,19 +113,6 @@ def test_tags_that_are_none_are_refused(tags: Any) -> None:
 def test_roles_and_labels_that_make_no_sense_are_refused(arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(quorate.ConfigError, match=message):
         quorate.Node("a@h:1", cookie="x", **arguments)
-
-
-def test_the_data_directory_of_a_voter_is_refused_for_a_member(tmp_path: Path) -> None:
-    async def main() -> None:
-        a, b = await names("a", "b")
-        async with node(a, [], tmp_path, role="voter") as voter:
-            await voter.ready()
-        with pytest.raises(quorate.DataDirError, match="may count on the vote"):
-            await node(a, [], tmp_path, role="member", cluster=[b]).open()
-        async with node(a, [], tmp_path, role="voter") as voter:
-            await voter.ready()
-
-    run(main())
 
 
 def test_a_member_says_that_it_waits_for_its_cluster() -> None:

@@ -9,14 +9,15 @@ from urllib.request import urlopen
 import pytest
 from prometheus_client import CollectorRegistry
 
-from quorate import metrics
-from quorate.cli.failures import DONE, FAILED
+import quorate
+from quorate import cli, metrics
+from quorate.cli.failures import DONE, FAILED, USAGE
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import GAUGES, NodeCollector
 from tests.support import run
 
-from .node_in_thread import free_port
+from .node_in_thread import COOKIE, free_port
 from .test_node import names, node
 from .test_serving import serving
 
@@ -77,6 +78,28 @@ def test_a_scrape_from_another_thread_says_when_the_loop_is_blocked(
         assert list(registry.collect()) == []
 
     run(main())
+
+
+def test_nothing_is_read_after_the_loop_has_ended_or_in_a_forked_process(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> NodeCollector:
+        return NodeCollector(quorate.Node("a@127.0.0.1", cookie="x"))
+
+    collector = asyncio.run(main())
+    assert scraped(collector) == {"responsive": 0}
+    monkeypatch.setattr("os.getpid", lambda: 0)
+    assert scraped(collector) == {}
+
+
+@pytest.mark.parametrize(("at", "code"), [(":9102", USAGE), ("a..b:9102", FAILED)])
+def test_an_invalid_address_for_metrics_is_one_line(
+    at: str, code: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
+    assert cli.main(["node", "--name", "a@127.0.0.1", "--metrics", at]) == code
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "metrics" in line
 
 
 def test_the_command_serves_metrics_and_says_when_their_port_is_in_use(tmp_path: Path) -> None:

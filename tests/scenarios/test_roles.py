@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import ClassVar
 
 import pytest
@@ -215,38 +216,34 @@ async def test_entities_survive_the_stop_of_their_node(sim: Simulation, a: str, 
     assert {(await cart.call(Cart.add))[0] for cart in carts} == {2}
 
 
-class MemberWithDisk(Simulation):
-    """The node n4 has a data directory, and is a member."""
+class Forgetful(Simulation):
+    """The node n3 comes back without its data directory."""
 
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
-        if name != "n4":
+        if name != "n3" or self.boot(name) == 1:
             return super()._make_node(group, name, runtime)
-        cluster = [self.full(other) for other in self.names if other != name]
         return SimNode(
             group,
             self.full(name),
             cookie=COOKIE,
-            cluster=cluster,
-            role="member",
-            runtime=runtime,
-            **self._settings,
+            cluster=[self.full("n1")],
+            runtime=replace(runtime, disk=None),
         )
 
 
-def test_a_member_with_a_data_directory_keeps_states_there_but_no_log() -> None:
+def test_a_voter_that_comes_back_as_a_member_says_that_its_vote_is_missing(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def main() -> None:
-        async with MemberWithDisk(nodes=4, spares=1, exports=[Count]) as sim:
+        async with Forgetful(nodes=4, members=1) as sim:
             await all_listed(sim)
-            assert sim.node("n4").store.status().role == "member"
-            ref = await count_on(sim, "n4", "n1")
-            await ref.call(Count.add, 7)
-            sim.isolate("n4")
-            await sim.run_for(10)
-            sim.crash("n4")
-            assert await ref.call(Count.add, 1) == 1
-            sim.heal()
-            sim.restart("n4")
-            await sim.run_for(30)
-            assert await ref.call(Count.add, 0) == 8
+            assert "cannot vote" not in caplog.text
+            sim.kill("n3")
+            sim.restart("n3")
+            await (await sim.up("n3")).ready()
+            assert (
+                "sim@n3:9000 is a voter of its cluster, but was started without a data directory"
+                in caplog.text
+            )
 
     simulate(main)
