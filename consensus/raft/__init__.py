@@ -78,6 +78,7 @@ from .messages import Message, decode, encode
 from .raft import Raft
 from .ready import PeerProgress, PeerState, Proposal, Ready, Status
 from .types import (
+    Change,
     Configuration,
     EntryBatch,
     HardState,
@@ -96,6 +97,7 @@ __all__ = [
     "CONFIGURATION_MARK",
     "NOBODY",
     "SNAPSHOT_LIMIT_BYTES",
+    "Change",
     "Configuration",
     "Core",
     "EntryBatch",

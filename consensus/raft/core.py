@@ -21,7 +21,7 @@ from .messages import (
 )
 from .reads import Reads
 from .ready import PeerProgress, Proposal, Ready, Status
-from .types import Configuration, NodeId, Recovered, Role, Snapshot
+from .types import Change, Configuration, NodeId, Recovered, Role, Snapshot
 
 DELAY_FACTOR = 4.0  # the extra time, in delays of its own event loop
 MAX_EXTRA = 4.0  # the same in election timeouts, at most
@@ -75,6 +75,7 @@ class Core(ABC):
 
     engine: ClassVar[str]
     """The name of the implementation, as users choose it."""
+    changes_voters: ClassVar[bool] = True
 
     def __init__(
         self, config: RaftConfig, recovered: Recovered, rng: Callable[[], float], now: float
@@ -245,10 +246,11 @@ class Core(ABC):
         """
 
     @abstractmethod
-    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> None:
+    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> Change:
         """Change to the voters and learners of `target` (joint consensus, paper section 6).
 
-        The change begins when a majority of the current voters and one of the new voters have made a new entry durable.
+        The change begins when a majority of the current voters and one of the new voters have made a new entry durable,
+        and still reply. The result says when it has begun, and can withdraw it until then.
         So new voters should be learners first, since only members receive the log. If that takes longer than an election
         timeout, nothing happens, and the caller should ask again. A leader may remove itself; it leads until that is
         committed.

@@ -9,7 +9,6 @@ sent after the read.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from .config import RaftConfig
 from .core import Patience
@@ -27,23 +26,10 @@ from .messages import (
 from .progress import Progress
 from .reads import Reads
 from .ready import PeerProgress, PeerState, Proposal
-from .types import Configuration, EntryBatch, NodeId, ProposalRefused, Refusal
+from .types import Change, Configuration, EntryBatch, NodeId, ProposalRefused, Refusal
 
 DISK_PATIENCE = 4
 """A leader steps down when it has waited for its own disk for this many election timeouts."""
-
-
-@dataclass(slots=True)
-class Change:
-    """A change of the voters that begins as soon as a quorum before it, and one after it, has the entry `index`.
-
-    `lost` are voters that have lost their disks. They count as silent.
-    """
-
-    target: Configuration
-    lost: frozenset[NodeId]
-    index: int
-    asked_at: float
 
 
 class Transfer:
@@ -104,7 +90,7 @@ class Leader:
             self._change = None
             self.transfer = Transfer(target, now + self._config.election_s)
 
-    def change(self, target: Configuration, now: float, lost: frozenset[NodeId]) -> None:
+    def change(self, target: Configuration, now: float, lost: frozenset[NodeId]) -> Change:
         """See `Raft.change`."""
         members = self._journal.membership.current
         known = target.members | {self._config.id}
@@ -121,15 +107,18 @@ class Leader:
         committed = self._journal.commit_index
         if members.outgoing or committed < max(self._term_start, self._journal.membership.index):
             raise ProposalRefused(Refusal.CHANGING, self._config.id)
-        under_way = self._change
-        if under_way is not None:
-            if under_way.target != target:
+        waiting = self._change
+        if waiting is not None and not waiting.withdrawn:
+            if waiting.target != target:
                 raise ProposalRefused(Refusal.CHANGING, self._config.id)
-            under_way.asked_at = now
-        elif target.voters != members.voters:
+            waiting.asked_at = now
+            return waiting
+        if target.voters != members.voters:
             self._change = Change(target, lost, self._journal.append([b""]), now)
-        elif target != members:  # learners do not count for quorums
+            return self._change
+        if target != members:  # learners do not count for quorums
             self._reconfigure(target, now)
+        return Change(target, begun=True)
 
     def _maybe_change(self, acked: dict[NodeId, int]) -> None:
         """Begin the requested change of voters if they have just shown that they can commit it.
@@ -138,12 +127,14 @@ class Leader:
         unreachable, the group could do nothing until that majority returned.
         """
         change = self._change
-        if change is None:
+        if change is None or change.withdrawn:
             return
         members, target = self._journal.membership.current, change.target
-        acked |= dict.fromkeys(change.lost, 0)
+        since = change.asked_at - self._config.election_s
+        silent = [peer for peer, progress in self.peers.items() if progress.contact < since]
+        acked |= dict.fromkeys((*change.lost, *silent), 0)
         if committed_index(Configuration(members.voters, target.voters), acked) >= change.index:
-            self._change = None
+            self._change, change.begun = None, True
             self._reconfigure(Configuration(target.voters, members.voters, target.learners), change.asked_at)
 
     def _maybe_leave_joint(self) -> None:

@@ -27,7 +27,7 @@ from .messages import (
     VoteRequest,
 )
 from .ready import PeerProgress
-from .types import Configuration, NodeId, ProposalRefused, Recovered, Refusal, Role
+from .types import Change, Configuration, NodeId, ProposalRefused, Recovered, Refusal, Role
 
 BACKOFF = (1, 1, 1, 2, 4)
 """The factor of the election timeout, by the number of terms without a leader. A split vote or two do not raise it."""
@@ -77,9 +77,10 @@ class Raft(Core):
         self._election_at = now
         self._fresh = True
 
-    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> None:
-        self._leading().change(target, now, lost)
+    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> Change:
+        change = self._leading().change(target, now, lost)
         self._fresh = True
+        return change
 
     def unreachable(self, peer: NodeId, now: float) -> None:
         self._fresh = True

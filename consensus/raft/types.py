@@ -129,3 +129,22 @@ class Recovered:
     hard_state: HardState
     snapshot: Snapshot | None
     entries: EntryBatch
+
+
+@dataclass(slots=True)
+class Change:
+    """A request to change the configuration. It begins as soon as a quorum before it, and one after it, has the entry `index`.
+
+    `lost` are voters that have lost their disks. They count as silent. When it has `begun`, it is in the leader's log.
+    """
+
+    target: Configuration
+    lost: frozenset[NodeId] = frozenset()
+    index: int = 0
+    asked_at: float = 0.0
+    begun: bool = False
+    withdrawn: bool = False
+
+    def withdraw(self) -> None:
+        """If it has not begun, it never will."""
+        self.withdrawn = True

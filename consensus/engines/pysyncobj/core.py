@@ -19,6 +19,7 @@ from typing import Any
 
 from quorate.consensus.raft import (
     NOBODY,
+    Change,
     Configuration,
     Core,
     Message,
@@ -55,6 +56,7 @@ class PySyncObjCore(Core):
     """See the module's docstring. Raises `ConfigError` if PySyncObj is missing or has another version."""
 
     engine = "pysyncobj"
+    changes_voters = False
 
     def __init__(
         self, config: RaftConfig, recovered: Recovered, rng: Callable[[], float], now: float
@@ -106,10 +108,11 @@ class PySyncObjCore(Core):
         self._algorithm.campaign_at = now
         self._settle()
 
-    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> None:
+    def change(self, target: Configuration, now: float, lost: frozenset[NodeId] = frozenset()) -> Change:
         """Change who receives the log. A change of the voters is refused."""
         self._leading().change(target)
         self._settle()
+        return Change(target, begun=True)
 
     def _leading(self) -> Leadership:
         if self._leadership is None:

@@ -28,6 +28,7 @@ from quorate.consensus.engines.client.protocol import name_of, read_raft
 from quorate.consensus.errors import DiskFailed, NotLeader, Overloaded, StoreError, StoreStopped
 from quorate.consensus.raft import (
     SNAPSHOT_LIMIT_BYTES,
+    Change,
     Configuration,
     Core,
     Message,
@@ -230,10 +231,11 @@ class Replica:
         """Found a new cluster. See `Raft.bootstrap`."""
         self._guard(lambda: self._raft.bootstrap(voters, self._clock.monotonic()))
 
-    def change(self, target: Configuration, lost: frozenset[NodeId] = frozenset()) -> None:
+    def change(self, target: Configuration, lost: frozenset[NodeId] = frozenset()) -> Change:
         """See `Raft.change`."""
-        self._raft.change(target, self._clock.monotonic(), lost)
+        change = self._raft.change(target, self._clock.monotonic(), lost)
         self._wake()
+        return change
 
     async def backup(self) -> Snapshot:
         """The state as of the last applied entry."""

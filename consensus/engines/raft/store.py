@@ -9,6 +9,7 @@ no log.
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from quorate.consensus.engines.client.applier import Applied
@@ -38,8 +39,8 @@ from quorate.consensus.engines.client.protocol import (
     voter_id,
 )
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.consensus.errors import DiskFailed, OutcomeUnknown, StoreError
-from quorate.consensus.raft import Configuration, NodeId, ProposalRefused, Refusal, Snapshot, Stall
+from quorate.consensus.errors import DiskFailed, NotLeader, OutcomeUnknown, StoreError
+from quorate.consensus.raft import Change, Configuration, NodeId, ProposalRefused, Snapshot, Stall
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, admit
 from quorate.consensus.state.machine import StoreMachine
@@ -64,6 +65,7 @@ from .voter_commands import (
     remove,
     replace,
     require_running,
+    too_late,
 )
 from .voter_policy import VoterChange
 from .voters import VoterAdmission
@@ -229,11 +231,17 @@ class RaftStore(StoreClient):
         """Make a change that an operator has asked for, and return what is different now.
 
         `action` is promote, demote, remove or replace (with two names). With `dry_run`, only return what would remain of the
-        quorum. Without `force`, a change after which no majority is running is refused. Raises `ConfigError`,
-        `OutcomeUnknown`, and `NotLeader` if this node does not lead.
+        quorum. Without `force`, a change after which no majority is running is refused. Raises `OutcomeUnknown`; and
+        `ConfigError`, `NoQuorum` or `NotLeader` if nothing was changed.
         """
         async with self._changing:
             change = self._planned_change(action, names)
+            raft = self._replica.raft
+            if not raft.changes_voters and change.target.voters != raft.configuration.voters:
+                raise ConfigError(
+                    f"{raft.engine} cannot change who votes. Restart the nodes one by one with store=raft, which can, and "
+                    "uses the same data directories"
+                )
             then = consequences(change.target, self._running())[0]
             if dry_run:
                 return then
@@ -242,61 +250,50 @@ class RaftStore(StoreClient):
             change = await self._carry_out(change, partial(self._planned_change, action, names), force)
         log.warning("%s, as requested", change.done)
         if self._replica.leading():  # otherwise, this node is no longer told who is running
-            then = consequences(self._replica.raft.configuration, self._running())[0]
+            then = consequences(raft.configuration, self._running())[0]
         return f"{change.done}; {then.replace('would be', 'are')}"
 
     async def _carry_out(
         self, change: VoterChange, plan: Callable[[], VoterChange], force: bool
     ) -> VoterChange:
-        """Propose a change until it is committed. If something else changes first, plan it again. Returns the last plan.
+        """Request a change until it is committed, and return its last plan.
 
-        The checks are repeated until Raft has accepted the plan, because nodes may fail while it waits for its turn.
+        Nodes may fail or return while it waits. So it is planned and checked again and again, until it has begun.
         """
         raft = self._replica.raft
+        term, committed = raft.term, raft.commit_index
         deadline = self._clock.monotonic() + CHANGE_S
-        base, committed = raft.configuration_index, raft.commit_index
-        proposed_at: int | None = None  # the `base` of the last plan that Raft has accepted
+        request: Change | None = None
         late: list[str] = []
-        while not change.is_in(raft.configuration) or raft.configuration_index > raft.commit_index:
-            if proposed_at is not None and not self._replica.leading():
-                raise OutcomeUnknown(
-                    "another node leads now, and may complete the change. See `quorate members`"
-                )
-            if self._clock.monotonic() >= deadline:
-                if late:
-                    raise ConfigError(
-                        f"{', '.join(late)} has not received everything yet, so nothing was changed; wait until "
-                        "`quorate members` shows it 0 behind, or use --force"
-                    )
-                raise OutcomeUnknown(
-                    f"no majority of the voters, old and new, has agreed within {CHANGE_S:g} s. See `quorate members` "
-                    "for what has changed"
-                )
-            late = []
-            if not raft.configuration.outgoing and not change.is_in(raft.configuration):
-                if raft.configuration_index != base:
-                    change, base = plan(), raft.configuration_index
-                if proposed_at != base and not force:
-                    self._replica.check_leading()
-                    if not (late := lacking(change, raft.progress(), committed)):
-                        require_running(change, self._running())
-                if not late and self._propose_change(change):
-                    proposed_at = base
-            await sleep(self._clock, self._timing.heartbeat_s)
-        return change
-
-    def _propose_change(self, change: VoterChange) -> bool:
-        """Returns False if that is not possible now."""
         try:
-            self._replica.change(change.target, change.lost)
-        except ProposalRefused as refused:
-            if refused.reason is Refusal.UNSUPPORTED:
-                raise ConfigError(
-                    f"{self._replica.raft.engine} cannot change who votes. Restart the nodes one by one with store=raft, "
-                    "which can, and uses the same data directories"
-                ) from refused
-            return False
-        return True
+            while True:
+                members = raft.configuration
+                begun = request is not None and request.begun
+                settled = not members.outgoing and raft.configuration_index <= raft.commit_index
+                if settled and (change.is_in(members) or (begun and raft.term == term)):
+                    return change
+                if raft.term != term or not self._replica.leading():
+                    if begun or change.is_in(members):
+                        raise OutcomeUnknown(
+                            "another node leads now, and may complete the change. See `quorate members`"
+                        )
+                    raise NotLeader(self._replica.leader)
+                if self._clock.monotonic() >= deadline:
+                    raise too_late(CHANGE_S, late, begun=begun or change.is_in(members))
+                if settled and not begun:
+                    change = plan()
+                    late = [] if force else lacking(change, raft.progress(), committed)
+                    if not force and not late:
+                        require_running(change, self._running())
+                    if request is not None and (late or request.target != change.target):
+                        request.withdraw()
+                    if not late:
+                        with suppress(ProposalRefused):  # it is not its turn yet
+                            request = self._replica.change(change.target, change.lost)
+                await sleep(self._clock, self._timing.heartbeat_s)
+        finally:
+            if request is not None:
+                request.withdraw()
 
     def _planned_change(self, action: str, names: Sequence[str]) -> VoterChange:
         self._replica.check_leading()

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from quorate.consensus.engines.client.protocol import name_of
+from quorate.consensus.errors import NoQuorum, OutcomeUnknown
 from quorate.consensus.raft import Configuration, NodeId, PeerProgress
 from quorate.core import ConfigError
 
@@ -104,6 +105,19 @@ def lacking(change: VoterChange, progress: Mapping[NodeId, PeerProgress], index:
     """The new voters that do not have the log up to `index`. Their votes would not help when another voter fails."""
     filled = {name_of(one) for one, peer in progress.items() if peer.match_index >= index}
     return [name for name in _new_voters(change) if name not in filled]
+
+
+def too_late(limit_s: float, late: Sequence[str], *, begun: bool) -> Exception:
+    """The error for a change that is not complete in time. `late` are new voters that do not have the log."""
+    if late:
+        return ConfigError(
+            f"{', '.join(late)} has not received everything yet, so nothing was changed; wait until `quorate members` shows "
+            "it 0 behind, or use --force"
+        )
+    text = f"no majority of the voters, old and new, has agreed within {limit_s:g} s"
+    if begun:
+        return OutcomeUnknown(f"{text}. See `quorate members` for what has changed")
+    return NoQuorum(f"{text}, so nothing was changed")
 
 
 def _new_voters(change: VoterChange) -> list[str]:

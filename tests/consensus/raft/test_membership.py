@@ -309,6 +309,22 @@ def test_no_change_begins_that_could_not_be_committed() -> None:
     assert cluster["a"].configuration.voters == frozenset("a") and len(cluster.values("a")) == 1
 
 
+def test_a_change_does_not_begin_on_the_old_acknowledgement_of_a_node_that_has_fallen_silent() -> None:
+    cluster = Cluster("abcd", voters="abc")
+    cluster.elect("a", only="abc")
+    cluster.settle()
+    change(cluster, "a", "abc", "d")
+    cluster.cut("c", "abd")
+    for beat in range(2 * round(ELECTION_S / HEARTBEAT_S) + 2):
+        cluster["a"].change(Configuration(frozenset("abcd")), cluster.nodes["a"].now)
+        cluster.advance("a", HEARTBEAT_S)
+        cluster.settle(synced="ad")  # the disk of b hangs
+        if beat == 0:
+            cluster.cut("d", "ab")
+    cluster.settle()
+    assert cluster["a"].role is Role.LEADER and cluster["a"].configuration.voters == frozenset("abc")
+
+
 def test_a_leader_removes_itself_and_the_others_go_on_immediately() -> None:
     cluster = Cluster("abc")
     cluster.elect("a")

@@ -305,3 +305,102 @@ def test_a_node_whose_new_directory_is_admitted_meanwhile_does_not_count_as_remo
                 await leader.change_voters("remove", ["c"])
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize("command", [("promote", "d"), ("replace", "bd"), ("replace", "cd")])
+def test_a_change_does_not_begin_if_its_new_voter_dies_while_it_waits_for_a_disk(
+    command: tuple[str, str],
+) -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.kill("c")
+        await world.pass_time(2.0)
+        world.disk("b").freeze()
+        changing = asyncio.ensure_future(leader.change_voters(*command))
+        await world.pass_time(0.1)
+        world.kill("d")
+        await world.pass_time(2.0)
+        world.disk("b").thaw()
+        with pytest.raises(ConfigError, match="d is not running"):
+            await changing
+        await world.pass_time(2.0)
+        assert voters(world) == "abc"
+        await put(await world.ready(), b"k")
+        await world.stop()
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("command", [("remove", "c"), ("replace", "cd")])
+def test_a_change_has_succeeded_even_if_the_old_voter_joins_again_immediately(
+    command: tuple[str, str],
+) -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.kill("c")
+        await world.pass_time(2.0)
+        changing = asyncio.ensure_future(leader.change_voters(*command))
+        await world.until(lambda: "c" not in members(world))
+        await world.start("c")
+        assert "; the voters are a, b" in await changing
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_voter_that_returns_while_its_removal_waits_for_a_disk_keeps_its_vote() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.isolate("c")
+        await world.pass_time(2.0)
+        world.disk("b").freeze()
+        removal = asyncio.ensure_future(leader.change_voters("remove", ["c"]))
+        await world.pass_time(0.1)
+        world.heal()
+        await world.pass_time(3.0)
+        world.disk("b").thaw()
+        with pytest.raises(ConfigError, match="c is running"):
+            await removal
+        await world.pass_time(2.0)
+        assert voters(world) == "abc"
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_voter_that_returns_while_it_is_being_replaced_becomes_a_learner() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.isolate("c")
+        await world.pass_time(2.0)
+        world.disk("b").latency_s = 0.04
+        changing = asyncio.ensure_future(leader.change_voters("replace", ["c", "d"]))
+        await world.pass_time(0.001)
+        world.heal()
+        assert "d now votes in place of c" in await changing
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_change_whose_caller_has_given_up_does_not_begin_later() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        for name in "bc":
+            world.disk(name).freeze()
+        changing = asyncio.ensure_future(leader.change_voters("promote", ["d"]))
+        await world.pass_time(0.1)
+        changing.cancel()
+        await world.pass_time(0.001)
+        for name in "bc":
+            world.disk(name).thaw()
+        await world.pass_time(2.0)
+        assert voters(world) == "abc"
+        await world.stop()
+
+    run_virtual(main())
