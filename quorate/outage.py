@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Protocol, runtime_checkable
 
 from quorate.consensus import MemberStore, RaftStore, Session, Store
 from quorate.core import Clock, CookieMismatch, LinkError, Timer, timeout
@@ -19,6 +20,11 @@ PATIENCE = 5  # looks with the same reason before it is logged; a paused node, w
 MAJORITY_LOST = ". If a majority is lost for good, see `quorate recover --help`"
 
 
+@runtime_checkable
+class _Explaining(Protocol):
+    def why_no_majority(self) -> str | None: ...
+
+
 def what_is_missing(
     node: str,
     store: Store,
@@ -27,9 +33,10 @@ def what_is_missing(
     problems: Mapping[str, LinkError],
 ) -> str:
     """Return why a node has no session, as text for users. `problems` are those of its links, by address."""
+    why = told = store.why_no_majority() if isinstance(store, _Explaining) else None
     if store.status().engine == "etcd":
-        return f"etcd at {', '.join(store.status().voters)} has not given this node a session"
-    why = told = store.why_no_majority() if isinstance(store, RaftStore | MemberStore) else None
+        last = "" if why is None else f" ({why})"
+        return f"etcd at {', '.join(store.status().voters)} has not given this node a session{last}"
     voters = store.status().voters or contacts
     if why is not None and not voters:
         return why

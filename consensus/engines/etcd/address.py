@@ -20,6 +20,10 @@ PORT = 2379
 _URL = re.compile(r"(\w+)://([^/?#]+)([^?#]*)\??([^#]*)")
 _UNESCAPED = re.compile(r"\w+://[^/?#]*[/?#].*@")
 
+# What follows the prefix: the users' keys, or the store's own records. When a lease ends, etcd deletes its keys in order. So
+# the record of a session goes first.
+KEYS, RECORDS = b"keys/", b"cluster/"
+
 
 @dataclass(frozen=True, slots=True)
 class EtcdAddress:
@@ -62,8 +66,18 @@ class EtcdAddress:
             raise ConfigError("a client certificate for etcd needs both cert and key")
         members = tuple(_member(host) for host in hosts.split(","))
         prefix = unquote(path.strip("/")) or PREFIX
+        if inside := [part for part in prefix.split("/")[1:] if f"{part}/".encode() in (KEYS, RECORDS)]:
+            raise ConfigError(
+                f"with {inside[0]!r} in its path, this store would be inside of another one in etcd"
+            )
         return cls(
             members, f"{prefix}/".encode(), scheme == "etcds", unquote(user), unquote(password), **files
+        )
+
+    def removal(self) -> str:
+        """The commands that remove this store from etcd, but none with a longer path."""
+        return " and ".join(
+            f"`etcdctl del --prefix {(self.prefix + part).decode()}`" for part in (KEYS, RECORDS)
         )
 
 
@@ -71,6 +85,8 @@ def without_password(text: str) -> str:
     """An address for messages and logs."""
     head, at, hosts = text.rpartition("@")
     scheme, slashes, credentials = head.partition("://")
+    if not slashes:
+        scheme, credentials = "", head
     return f"{scheme}{slashes}{credentials.partition(':')[0]}@{hosts}" if at else text
 
 

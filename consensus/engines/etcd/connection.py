@@ -46,6 +46,7 @@ _NOT_SENT = (
     "name resolution",
     "dns resolution",
 )
+_TOO_LARGE = ("request is too large", "message larger than max", "too many operations")
 _LOGIN_AGAIN = ("invalid auth token", "user name is empty", "auth revision in the request is old")
 
 
@@ -98,17 +99,27 @@ class Connection:
         """The member to which requests go now."""
         return self._address.members[self._current]
 
-    async def read(self, call: Callable[[Any], Any], request: Request, deadline: float) -> Any:
+    async def read(
+        self, call: Callable[[Any], Any], request: Request, deadline: float, *, large: bool = False
+    ) -> Any:
         """Send a request that changes nothing. `call(channel)` returns the method. Raises `NoQuorum`."""
         try:
-            return await self.write(call, request, deadline)
+            return await self.write(call, request, deadline, large=large)
         except OutcomeUnknown as error:
             raise NoQuorum(str(error)) from error
 
     async def write(
-        self, call: Callable[[Any], Any], request: Request, deadline: float, *, report: bool = True
+        self,
+        call: Callable[[Any], Any],
+        request: Request,
+        deadline: float,
+        *,
+        report: bool = True,
+        large: bool = False,
     ) -> Any:
         """Send a request that has the same effect however often it arrives. `report`: log what an operator has to repair.
+
+        If its reply may be `large`, a member that is working on it gets no second copy.
 
         Raises `NoQuorum` if it has certainly not arrived, `OutcomeUnknown` if it may have, and what `error_of` returns.
         """
@@ -121,7 +132,8 @@ class Connection:
                     text = f"etcd at {', '.join(self._address.members)} did not reply in time"
                     raise OutcomeUnknown(text) if sent or attempts else NoQuorum(text)
                 asked = self._current
-                attempts[asyncio.ensure_future(self._send(call, request, left_s))] = asked
+                if not large or asked not in attempts.values():
+                    attempts[asyncio.ensure_future(self._send(call, request, left_s))] = asked
                 attempt = await self._first(attempts, min(left_s, self._attempt_s))
                 if attempt is None:
                     self.leave(asked, TimeoutError())
@@ -209,10 +221,9 @@ class Connection:
             )
             origin = int(found.kvs[0].value) if found.kvs else 0
             if origin < 0:
-                where = self._address.prefix.decode()
                 raise StoreError(
-                    f"the copy to {where} in etcd was interrupted: remove its keys with `etcdctl del --prefix {where}`, "
-                    "and repeat it"
+                    f"the copy to {self._address.prefix.decode()} in etcd was interrupted: remove its keys with "
+                    f"{self._address.removal()}, and repeat it"
                 )
             self._origin = origin
         token = self._token
@@ -277,7 +288,7 @@ def error_of(error: grpc.aio.AioRpcError) -> Exception | None:
     code, text = error.code(), error.details() or ""
     if "requested lease not found" in text:
         return SessionLost("the session has ended; nothing happened")
-    if "request is too large" in text or "message larger than max" in text:
+    if _means(error, _TOO_LARGE):
         return TooLarge(f"etcd refused the request: {text}; nothing happened")
     if "has been compacted" in text:
         return Compacted(f"etcd refused the request: {text}; nothing happened")

@@ -14,11 +14,11 @@ from quorate.consensus.state.keyspace import successor
 from quorate.consensus.store import NO_SESSION, KeyRange, KeyValue
 from quorate.core import Clock, ConfigError, sleep
 
-from .address import EtcdAddress
+from .address import KEYS, RECORDS, EtcdAddress
 from .connection import ORIGIN, Connection
-from .mirror import KEYS, LIST_S, RECORDS, Mirror
-from .sessions import info_of, sign_key
-from .transactions import SESSIONS, put, unchanged, unchanged_below
+from .mirror import LIST_S, Mirror
+from .sessions import infos_of, sign_key
+from .transactions import put, unchanged, unchanged_below
 
 ATTEMPT_S: Final = 5.0
 LOOK_S: Final = 1.0  # between two looks for renewed sessions
@@ -44,19 +44,17 @@ async def write_keys(address: EtcdAddress, clock: Clock, items: Sequence[KeyValu
     where = address.prefix.decode()
     async with _connected(address, clock) as (connection, mirror):
         taken = ConfigError(
-            f"etcd has keys that begin with {where} already. Use another path, or remove them with "
-            f"`etcdctl del --prefix {where}`"
+            f"etcd has keys that begin with {where} already. Use another path, or remove them with {address.removal()}"
         )
         try:
-            found = await mirror.range(b"", _soon(clock))
+            found = await mirror.range(RECORDS, _soon(clock))
         except NoQuorum:
             raise
         except StoreError as error:  # an interrupted copy
             raise taken from error
         origin = b"%d" % (revision - found.revision)
-        begun = await _set_origin(
-            connection, address, clock, b"-" + origin, unchanged_below(address.prefix, 0)
-        )
+        empty = [unchanged_below(address.prefix + part, 0) for part in (KEYS, RECORDS)]
+        begun = await _set_origin(connection, address, clock, b"-" + origin, *empty)
         if not begun:
             raise taken
         copying = unchanged(address.prefix + ORIGIN, begun)  # so requests that arrive later change nothing
@@ -65,10 +63,10 @@ async def write_keys(address: EtcdAddress, clock: Clock, items: Sequence[KeyValu
             operations = [put(address.prefix + KEYS + item.key, item.value, NO_SESSION) for item in batch]
             request = rpc.TxnRequest(compare=[copying], success=operations)
             if not (await _write(connection, request, clock)).succeeded:
-                raise _disturbed(where)
+                raise _disturbed(address)
         no_node = unchanged_below(address.prefix + RECORDS, begun)
         if not await _set_origin(connection, address, clock, origin, copying, no_node):
-            raise _disturbed(where)
+            raise _disturbed(address)
     return len(copied)
 
 
@@ -123,7 +121,7 @@ async def _running(mirror: Mirror, clock: Clock) -> list[str]:
     first, until = None, clock.monotonic()
     while True:
         records = {item.key: item for item in await mirror.range(RECORDS, _soon(clock))}
-        infos = [info_of(item) for key, item in records.items() if key.startswith(SESSIONS)]
+        infos = infos_of(records.values())
         signs = {info: records.get(sign_key(info.id)) for info in infos}
         if first is None:
             first, until = signs, until + max((info.ttl_s for info in infos), default=0.0)
@@ -166,8 +164,8 @@ def _batches(items: Sequence[KeyValue]) -> Iterator[list[KeyValue]]:
     yield batch
 
 
-def _disturbed(where: str) -> ConfigError:
+def _disturbed(address: EtcdAddress) -> ConfigError:
     return ConfigError(
-        f"other programs have changed the keys that begin with {where} during the copy. Stop all nodes, remove these keys "
-        f"with `etcdctl del --prefix {where}`, and repeat the copy"
+        f"other programs have changed the keys that begin with {address.prefix.decode()} during the copy. Stop all nodes, "
+        f"remove these keys with {address.removal()}, and repeat the copy"
     )

@@ -11,7 +11,7 @@ Nodes write signs of life all the time. So a watch that is silent for long has b
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import grpc
@@ -20,22 +20,21 @@ from aetcd import rpc
 from quorate.consensus.errors import OutcomeUnknown, StoreError
 from quorate.consensus.state.keyspace import KeySpace, successor
 from quorate.consensus.store import Event, KeyRange, KeyValue
-from quorate.consensus.watches import difference
+from quorate.consensus.watches import differences
 from quorate.core import Clock, sleep, timeout
 
+from .address import KEYS, RECORDS
 from .connection import ORIGIN, PAUSE_S, Compacted, Connection
 
 log = logging.getLogger("quorate.consensus")
 
-PAGE: Final = 1000  # keys listed by one request
+PAGE: Final = 1000  # keys listed by one request, at most
+FIRST_PAGE: Final = 16  # because each key may have a megabyte
+PAGE_BYTES: Final = 4 << 20  # later pages have about this size, if their keys are like those before
 SLICE: Final = 200  # events processed in one turn of the loop
 BEHIND: Final = 50  # revisions of this node that the copy may lack
 LIST_S: Final = 60.0
 DELETE: Final = 1  # the type of an event
-
-# What follows the prefix: the users' keys, or the store's own records. When a lease ends, etcd deletes its keys in order. So
-# the record of a session goes first.
-KEYS, RECORDS = b"keys/", b"cluster/"
 
 
 class Mirror:
@@ -106,11 +105,12 @@ class Mirror:
         end = successor(first) or b"\0"
         items: list[KeyValue] = []
         at = revision - self._connection.origin if revision else 0
+        limit = FIRST_PAGE
         while True:
-            request = rpc.RangeRequest(key=first, range_end=end, limit=PAGE, revision=at)
+            request = rpc.RangeRequest(key=first, range_end=end, limit=limit, revision=at)
             try:
                 page = await self._connection.read(
-                    lambda channel: rpc.KVStub(channel).Range, request, deadline
+                    lambda channel: rpc.KVStub(channel).Range, request, deadline, large=True
                 )
             except Compacted:
                 if revision:
@@ -121,18 +121,19 @@ class Mirror:
             if not page.more:
                 return KeyRange(items, at + self._connection.origin)
             first = page.kvs[-1].key + b"\0"
+            fitting = len(page.kvs) * PAGE_BYTES // page.ByteSize()
+            limit = max(FIRST_PAGE, min(fitting, 4 * limit, PAGE))
 
     async def _list(self) -> None:
         """Read everything as of one revision, and report how it differs from the copy."""
         deadline = self._clock.monotonic() + LIST_S
         found = await self.range(RECORDS, deadline)
-        records = {item.key: item for item in found}
-        keys = {item.key: item for item in await self.range(KEYS, deadline, found.revision)}
         revision = found.revision
+        keys = await self.range(KEYS, deadline, revision)
         # Hidden keys are compared, too: their deletion is still to be reported.
         await self._take(
-            difference(self.records.view(), records, revision),
-            difference(self.keys.view(hidden=True), keys, revision),
+            await _difference(self.records.view(), found, revision),
+            await _difference(self.keys.view(hidden=True), keys, revision),
         )
         self.keys.unhide()
         self._reach(revision)
@@ -229,12 +230,27 @@ class Mirror:
                 future.set_result(None)
 
 
+async def _difference(
+    before: Mapping[bytes, KeyValue], listed: Sequence[KeyValue], revision: int
+) -> list[Event]:
+    """The events that lead from the copy to a list, found in many turns of the loop."""
+    after: dict[bytes, KeyValue] = {}
+    for start in range(0, len(listed), PAGE):
+        after.update((item.key, item) for item in listed[start : start + PAGE])
+        await asyncio.sleep(0)
+    events: list[Event] = []
+    for some in differences(before, after, revision):
+        events += some
+        await asyncio.sleep(0)
+    return events
+
+
 def _applied(space: KeySpace, events: Sequence[Event]) -> list[Event]:
     """Apply events, and return them with what was there before."""
     applied = []
     for event in events:
         if event.now is not None:
-            before = space.get(event.key)
+            before = space.get(event.key) or space.remove(event.key)  # it may be hidden
             space.put(event.now)
         else:
             before = space.remove(event.key)

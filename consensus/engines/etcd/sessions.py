@@ -17,6 +17,8 @@ paused for almost a day.
 """
 
 import logging
+import re
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -30,8 +32,9 @@ from quorate.consensus.state.machine import Outcome, Status
 from quorate.consensus.store import KeyValue, SessionInfo
 from quorate.core import Clock, DecodeError, pack, timeout, unpack
 
+from .address import RECORDS
 from .connection import Connection
-from .mirror import RECORDS, Mirror
+from .mirror import Mirror
 from .transactions import SESSIONS, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
@@ -54,6 +57,8 @@ class Sessions:
         self._mirror = mirror
         self._clock = clock
         self._prefix = prefix + RECORDS
+        self._node = node
+        self._opened = 0  # the last session that was opened here
         self._mark = f"ended by {node}".encode()
         self._lease_renewed_at = 0.0
         self._signs: dict[int, tuple[int, float]] = {}  # by session: a revision, and when this node saw it
@@ -69,7 +74,8 @@ class Sessions:
                 return await self._open(wanted, deadline)
             case CloseSession(session):
                 sent_at = self._clock.monotonic()
-                await self._revoke(session, deadline)
+                if session == self._opened or await self._is_own(session, deadline):
+                    await self._revoke(session, deadline)
                 return Outcome(Status.DONE, self._mirror.revision), sent_at
         raise AssertionError("sessions in etcd last long enough for busy nodes, and are never prolonged")
 
@@ -104,16 +110,17 @@ class Sessions:
         Each is returned once in a lifetime. Call this regularly.
         """
         late, signs = [], {}
-        for item in self._mirror.records.range(SIGNS):
-            session = int(item.key[len(SIGNS) :], 16)
-            record = self._mirror.records.get(session_key(session))
-            revision, seen_at = self._signs.get(session, (0, now))
+        for info in infos_of(self._mirror.records.range(SESSIONS)):
+            item = self._mirror.records.get(sign_key(info.id))
+            if item is None:
+                continue
+            revision, seen_at = self._signs.get(info.id, (0, now))
             if revision != item.mod_revision:
                 seen_at = now
-            elif record is not None and now - seen_at >= info_of(record).ttl_s:
-                late.append((session, revision))
+            elif now - seen_at >= info.ttl_s:
+                late.append((info.id, revision))
                 seen_at = now
-            signs[session] = item.mod_revision, seen_at
+            signs[info.id] = item.mod_revision, seen_at
         self._signs = signs
         return late
 
@@ -169,7 +176,16 @@ class Sessions:
             revision = opened[0].mod_revision
         revision += self._connection.origin
         await self._mirror.reached(revision, deadline)
+        self._opened = session
         return Outcome(Status.DONE, revision, session=session, opened=info), sent_at
+
+    async def _is_own(self, session: int, deadline: float) -> bool:
+        """Whether a node of this name holds the session. An id from an earlier start may be that of another etcd."""
+        request = rpc.RangeRequest(key=self._prefix + session_key(session))
+        found = await self._connection.read(lambda channel: rpc.KVStub(channel).Range, request, deadline)
+        return any(
+            info.holder == self._node for info in infos_of(self._mirror.read(raw)[1] for raw in found.kvs)
+        )
 
     async def _revoke(self, session: int, deadline: float) -> None:
         request = rpc.LeaseRevokeRequest(ID=session)
@@ -188,9 +204,19 @@ def _record(info: SessionInfo) -> bytes:
     return pack([info.holder, info.creation, info.ttl_s])
 
 
-def info_of(item: KeyValue) -> SessionInfo:
-    """Read the record of a session. Raises `DecodeError`."""
-    match unpack(item.value):
-        case [str(holder), int(creation), float(ttl_s), *_]:
-            return SessionInfo(int(item.key[len(SESSIONS) :], 16), holder, creation, ttl_s)
-    raise DecodeError(f"{item.key!r} is not the record of a session")
+def session_of(key: bytes) -> int | None:
+    """The session whose record has this key; None for any other key."""
+    found = re.fullmatch(SESSIONS + b"([0-9a-f]+)", key)
+    return None if found is None else int(found[1], 16)
+
+
+def infos_of(records: Iterable[KeyValue]) -> list[SessionInfo]:
+    """Read the records of sessions. Others are left out, including those that no node has written."""
+    infos = []
+    for item in records:
+        with suppress(DecodeError):
+            if (session := session_of(item.key)) is not None:
+                match unpack(item.value):
+                    case [str(holder), int(creation), float(ttl_s), *_]:
+                        infos.append(SessionInfo(session, holder, creation, ttl_s))
+    return infos

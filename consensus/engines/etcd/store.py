@@ -46,11 +46,11 @@ from quorate.consensus.store import (
 from quorate.consensus.watches import Freshness, Subscribers, Watches
 from quorate.core import Clock, Entropy, Timer, timeout
 
-from .address import EtcdAddress
+from .address import KEYS, RECORDS, EtcdAddress
 from .connection import Connection
 from .groups import Groups
-from .mirror import KEYS, RECORDS, Mirror
-from .sessions import Sessions, info_of
+from .mirror import Mirror
+from .sessions import Sessions, infos_of, session_of
 from .transactions import SESSIONS, Transactions, exists, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
@@ -67,7 +67,17 @@ class EtcdStore:
     def __init__(
         self, *, holder: Holder, address: EtcdAddress, clock: Clock, entropy: Entropy, timing: Timing
     ) -> None:
-        timing = replace(timing, session_ttl_s=max(timing.session_ttl_s, SESSION_S))
+        if timing.session_ttl_s < SESSION_S:
+            # Only `local` promises much more than that.
+            log.log(
+                logging.WARNING if timing.session_ttl_s < SESSION_S / 2 else logging.INFO,
+                "%s: with etcd, a dead node is noticed after %g s instead of %g s, because shorter sessions would end "
+                "while etcd elects a leader",
+                holder.name,
+                SESSION_S,
+                timing.session_ttl_s,
+            )
+            timing = replace(timing, session_ttl_s=SESSION_S)
         self._name = holder.name
         self._prefix = address.prefix
         self._clock = clock
@@ -94,6 +104,7 @@ class EtcdStore:
         self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._electing = False
         self._stopped = False
+        self._failure: StoreStopped | None = None
         self._timer: Timer | None = None
         self._keeper = SessionKeeper(
             holder=holder,
@@ -104,7 +115,7 @@ class EtcdStore:
             keep_alive=self._keep_alive,
             exists=self._sessions.exists,
         )
-        self._start(self._mirror.run())
+        self._start(self._follow())
         self._tick()
 
     # The port
@@ -162,7 +173,7 @@ class EtcdStore:
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         self._check_running()
         found = await self._mirror.range(RECORDS + SESSIONS, self._deadline(timeout_s))
-        return sorted(map(info_of, found), key=lambda info: info.id)
+        return sorted(infos_of(found), key=lambda info: info.id)
 
     def age_s(self) -> float:
         self._freshness.applied(self._mirror.revision)
@@ -211,8 +222,11 @@ class EtcdStore:
             self._steps_down = False
 
     def subscribe_failure(self, callback: Callable[[Exception], None]) -> Watch:
-        """See the port. The store has no part that could fail on this node."""
         return self._failure_subscribers.add(callback)
+
+    def why_no_majority(self) -> str | None:
+        """The last problem with etcd, as a text for users; None if there was none."""
+        return self._connection.problem or None
 
     def status(self) -> StoreStatus:
         """See the port. `voters` are the members of etcd that this node knows."""
@@ -249,6 +263,8 @@ class EtcdStore:
     def _check_running(self) -> None:
         if self._stopped:
             raise StoreStopped("the store has stopped; nothing happened")
+        if self._failure is not None:
+            raise StoreStopped(str(self._failure))
         self._connection.check()
 
     def _deadline(self, timeout_s: float | None) -> float:
@@ -288,19 +304,27 @@ class EtcdStore:
 
     # The copy
 
+    async def _follow(self) -> None:
+        """Keep the copy up to date. If that fails, this node no longer sees what it loses, so it gives everything up."""
+        try:
+            await self._mirror.run()
+        except Exception as error:
+            log.exception("%s: the store has stopped", self._name)
+            self._failure = StoreStopped(
+                f"this node's store has stopped because of an internal error ({error!r}). Report it, and restart the node"
+            )
+            self._keeper.stopped()
+            self._failure_subscribers.tell(self._failure)
+
     def _changed(self, records: Sequence[Event], keys: Sequence[Event]) -> None:
-        ended = [
-            int(event.key[len(SESSIONS) :], 16)
-            for event in records
-            if event.now is None and event.key.startswith(SESSIONS)
-        ]
+        ended = [session for event in records if event.now is None and (session := session_of(event.key))]
         if ended:  # before the events, so that their callbacks know what this node still has
             self._mirror.sessions_ended(ended)
             self._keeper.sessions_closed(ended)
         if keys:
             self._watches.dispatch(keys)
         item = self._mirror.records.get(LEADER)
-        leader = item.value.decode() if item is not None else None
+        leader = item.value.decode(errors="replace") if item is not None else None
         if leader != self._leader:
             self._leader = leader
             self._no_leader_since = self._clock.monotonic()
@@ -309,6 +333,9 @@ class EtcdStore:
     # Time
 
     def _tick(self) -> None:
+        if self._failure is not None:
+            return
+        self._timer = self._clock.call_later(self._timing.heartbeat_s, self._tick)
         now = self._clock.monotonic()
         if self._connection.lost_changes and self.session.id:
             self._keeper.refused(self.session.id)  # the names under it may have other owners already
@@ -325,7 +352,6 @@ class EtcdStore:
             self._start(self._elect())
         for session, revision in self._sessions.silent(now):
             self._start(self._end(session, revision))
-        self._timer = self._clock.call_later(self._timing.heartbeat_s, self._tick)
 
     async def _elect(self) -> None:
         """Become the leader, unless another node is faster."""

@@ -18,9 +18,10 @@ from quorate.consensus.state.commands import Txn
 from quorate.consensus.state.keyspace import successor
 from quorate.consensus.store import NO_SESSION, Compare, Delete, Get, KeyValue, Op, Put, TxnResult
 
+from .address import KEYS, RECORDS
 from .connection import Connection
 from .groups import Groups
-from .mirror import KEYS, RECORDS, Mirror
+from .mirror import Mirror
 
 SESSIONS, RECEIPTS = b"session/", b"receipt/"  # records
 NO_LEASE: Final = -1  # etcd refuses to write under it, as under the lease of an ended session

@@ -138,3 +138,25 @@ def test_a_node_that_starts_while_its_keys_are_about_to_be_copied_is_noticed(
                 await copying.read_keys(EtcdAddress.parse(cluster.members.address), RealClock())
 
     run(main())
+
+
+def test_a_copy_leaves_a_cluster_with_a_longer_path_alone(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Members(tmp_path, 1) as members:
+            items = [KeyValue(b"k", b"", 1, 1, 1, 0)]
+            for path in ("/eu", ""):
+                assert (
+                    await copying.write_keys(
+                        EtcdAddress.parse(members.address + path), RealClock(), items, 100
+                    )
+                    == 1
+                )
+            with pytest.raises(
+                ConfigError,
+                match="`etcdctl del --prefix test/keys/` and `etcdctl del --prefix test/cluster/`",
+            ):
+                await copying.write_keys(EtcdAddress.parse(members.address), RealClock(), items, 100)
+            with pytest.raises(ConfigError, match="would be inside"):
+                EtcdAddress.parse(members.address + "/keys/eu")
+
+    run(main())

@@ -29,16 +29,18 @@ from quorate.consensus import (
     present,
     unchanged,
 )
-from quorate.consensus.engines.etcd.address import EtcdAddress
+from quorate.consensus.engines.etcd.address import KEYS, RECORDS, EtcdAddress
 from quorate.consensus.engines.etcd.connection import Connection
 from quorate.consensus.engines.etcd.groups import UNDER_WAY
-from quorate.consensus.engines.etcd.mirror import KEYS, PAGE, RECORDS, Mirror
+from quorate.consensus.engines.etcd.mirror import PAGE, PAGE_BYTES, Mirror
 from quorate.consensus.engines.etcd.sessions import LEASE_RENEWAL_S, SIGNS, TICKETS, sign_key
 from quorate.consensus.engines.etcd.store import CALLERS
 from quorate.consensus.engines.etcd.transactions import RECEIPTS
+from quorate.consensus.engines.memory.authority import KeptSession
 from quorate.consensus.state.keyspace import successor
 from quorate.consensus.store import VALUE_LIMIT_BYTES
 from quorate.core import RealClock, TooLarge
+from quorate.outage import what_is_missing
 from tests.support import run
 
 from .engine import EtcdCluster
@@ -421,6 +423,8 @@ def test_a_transaction_that_etcd_cannot_take_is_refused_as_too_large(tmp_path: P
             for size in (900_000, VALUE_LIMIT_BYTES):
                 with pytest.raises(TooLarge):
                     await store.txn([], [Put(b"a", bytes(size)), Put(b"b", bytes(size))])
+            with pytest.raises(TooLarge, match="too many operations"):
+                await store.txn([], [Put(b"%d" % number, b"", 1000 + number) for number in range(120)])
 
     run(main())
 
@@ -510,9 +514,9 @@ def test_a_read_that_a_compaction_interrupts_starts_again(tmp_path: Path) -> Non
                 await store.txn([], [Put(b"%d/%d" % (batch, number), b"") for number in range(100)])
             read, compacted = store._connection.read, False
 
-            async def compact(call: Any, request: Any, deadline: float) -> Any:
+            async def compact(call: Any, request: Any, deadline: float, **more: Any) -> Any:
                 nonlocal compacted
-                reply = await read(call, request, deadline)
+                reply = await read(call, request, deadline, **more)
                 if reply.more and not compacted:
                     compacted = True
                     revision = (await store.txn([], [Put(b"last", b"")])).revision
@@ -548,6 +552,7 @@ def test_a_node_that_gets_no_session_because_etcd_is_full_logs_that_once(
             assert caplog.text.count("database space exceeded") == 1
             with pytest.raises(NoQuorum, match="database space exceeded"):
                 await store.txn([], [Put(b"k", b"")], timeout_s=0.01)
+            assert "database space exceeded" in what_is_missing("late", store, (), (), {})
             await store.close()
 
     run(main())
@@ -640,5 +645,80 @@ def test_nodes_whose_leader_hands_over_or_dies_have_another_one(tmp_path: Path) 
             await cluster.crash(second)
             cluster.stores.remove(cluster.own(second))
             await cluster.until(lambda: sum(store.leads() for store in cluster.stores) == 1)
+
+    run(main())
+
+
+def test_a_recorded_session_from_an_earlier_etcd_does_not_end_that_of_another_node(tmp_path: Path) -> None:
+    """A new etcd at the same address gives out the same ids again."""
+
+    async def main() -> None:
+        async with stores(tmp_path) as cluster:
+            (store,) = cluster.stores
+            session = store.session.id
+            cluster.records["returned"] = record = KeptSession()
+            await record.write(session)
+            cluster.stores.append(returned := cluster.start("returned"))
+            await cluster.until(returned.session.valid)
+            assert session in [info.id for info in await returned.sessions()]
+
+    run(main())
+
+
+def test_large_values_are_listed_in_small_pages_that_are_requested_once(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with stores(tmp_path) as cluster:
+            (store,) = cluster.stores
+            for number in range(60):
+                await store.txn([], [Put(b"%d" % number, bytes(PAGE_BYTES // 16))], timeout_s=30)
+            connection = Connection(EtcdAddress.parse(cluster.members.address), RealClock(), 0.002)
+            await connection.read(
+                lambda channel: rpc.KVStub(channel).Range,
+                rpc.RangeRequest(key=b"k"),
+                RealClock().monotonic() + 60,
+            )
+            send, limits = connection._sent, list[int]()
+
+            async def count(call: Any, request: Any, timeout_s: float) -> Any:
+                limits.append(request.limit)
+                return await send(call, request, timeout_s)
+
+            vars(connection)["_sent"] = count
+            mirror = Mirror(connection, RealClock(), b"test/", 1.0, lambda *_: None)
+            assert len(await mirror.range(KEYS, RealClock().monotonic() + 60)) == 60
+            assert len(limits) == 4 and max(limits) <= 16
+            await connection.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("key", [b"session/x", b"alive/x", b"alive/1", b"session/1"])
+def test_a_record_that_no_node_has_written_does_no_harm(tmp_path: Path, key: bytes) -> None:
+    async def main() -> None:
+        async with stores(tmp_path) as cluster:
+            (store,) = cluster.stores
+            key_in_etcd = b"test/" + RECORDS + key
+            for request in (rpc.PutRequest(key=key_in_etcd), rpc.DeleteRangeRequest(key=key_in_etcd)):
+                method = "Put" if isinstance(request, rpc.PutRequest) else "DeleteRange"
+                call = partial(lambda method, channel: getattr(rpc.KVStub(channel), method), method)
+                await store._connection.write(call, request, RealClock().monotonic() + 30)
+                await store.txn([], [Put(b"k", b"")])
+                assert store._sessions.silent(RealClock().monotonic()) == []
+                assert [info.id for info in await store.sessions()] == [store.session.id]
+
+    run(main())
+
+
+def test_a_store_whose_copy_has_failed_gives_up_its_session_and_says_so(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with stores(tmp_path) as cluster:
+            (store,) = cluster.stores
+            failures: list[Exception] = []
+            store.subscribe_failure(failures.append)
+            vars(store._mirror)["_changed"] = None
+            await cluster.until(lambda: bool(failures))
+            assert isinstance(failures[0], StoreStopped) and not store.session.valid()
+            with pytest.raises(StoreStopped, match="internal error"):
+                await store.get(b"k")
 
     run(main())
