@@ -10,7 +10,7 @@ SEEDS ?= 1..100
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test fast lint bench sim planted mutants format clean
+.PHONY: help demo test fast lint bench sim etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -56,9 +56,14 @@ sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 
 	      --shrink --report build/sim/$$workload-$$voters || exit $$?; \
 	  done; \
 	done
+	@$(BIN)/quorate jepsen sim --store pysyncobj --seeds $(SEEDS) --shrink --report build/sim/pysyncobj
 	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
 	@$(BIN)/python -m tests.consensus.raft.sweep
 	@$(BIN)/python -m tests.consensus.engines.raft.chaos --seeds 400
+
+etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its members fail for 20 minutes
+	@$(BIN)/python -m tests.consensus.engines.etcd.cuts
+	@$(BIN)/python -m tests.consensus.engines.etcd.trouble --minutes 20
 
 planted: $(READY) ## bugs planted in the library, one by one: the simulation finds each, or this fails
 	@$(BIN)/python -m tests.planted --write

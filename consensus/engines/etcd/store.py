@@ -323,7 +323,11 @@ class EtcdStore:
             self._keeper.sessions_closed(ended)
         if keys:
             self._watches.dispatch(keys)
-        item = self._mirror.records.get(LEADER)
+        self._look_for_leader()
+
+    def _look_for_leader(self) -> None:
+        """A node without a session may be cut off, so it knows no leader."""
+        item = self._mirror.records.get(LEADER) if self.session.valid() else None
         leader = item.value.decode(errors="replace") if item is not None else None
         if leader != self._leader:
             self._leader = leader
@@ -340,6 +344,7 @@ class EtcdStore:
         if self._connection.lost_changes and self.session.id:
             self._keeper.refused(self.session.id)  # the names under it may have other owners already
         self._keeper.tick(now)
+        self._look_for_leader()
         if (
             self._leader is None
             and self._mirror.revision

@@ -11,13 +11,14 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from quorate.consensus import Compare, Delete, Get, KeyValue, Op, Put, Store
+from quorate.consensus import Compare, Delete, Event, Get, KeyValue, Op, Put, SessionLost, Store
 from tests.consensus.engines.etcd.engine import PATIENT_ETCD
 from tests.consensus.engines.memory.cluster import MEMORY
 from tests.consensus.engines.raft.engine import MEMBER, PYSYNCOBJ, RAFT
 
 from .conformance import Cluster, Engine
 
+ENDED = 1 << 40  # no session has this id
 KEYS = (b"a", b"ab", b"b", b"\xff")
 
 
@@ -47,7 +48,7 @@ class Condition:
 
 @dataclass(frozen=True)
 class Step:
-    """One transaction of a node. `then` and `else_` have keys without the program's prefix; session 1 is the node's own."""
+    """One transaction of a node. `then` and `else_` have keys without the program's prefix; session 1 is the node's own, and 2 has ended."""
 
     node: int
     if_: tuple[Condition, ...]
@@ -66,7 +67,7 @@ conditions = st.builds(
     values,
 )
 writes = st.lists(
-    st.builds(Put, keys, values, st.integers(0, 1)) | st.builds(Delete, keys),
+    st.builds(Put, keys, values, st.sampled_from([0, 1] * 5 + [2])) | st.builds(Delete, keys),
     max_size=3,
     unique_by=lambda op: op.key,
 )
@@ -85,24 +86,34 @@ async def answers(cluster: Cluster, prefix: bytes, program: list[Step]) -> list[
 
     def own(op: Op, store: Store) -> Op:
         if isinstance(op, Put):
-            return Put(prefix + op.key, op.value, op.session and store.session.id)
+            return Put(prefix + op.key, op.value, (0, store.session.id, ENDED)[op.session])
         return type(op)(prefix + op.key)
 
+    events: list[Event] = []
+    watcher = cluster.stores[0]
+    watch = watcher.watch(prefix, events.extend)
     for step in program:
         store = cluster.stores[step.node]
-        result = await cluster.do(
-            store.txn(
-                [one.compare(prefix, seen, store.session.id) for one in step.if_],
-                [own(op, store) for op in step.then],
-                [own(op, store) for op in step.else_],
-            )
-        )
+        compares = [one.compare(prefix, seen, store.session.id) for one in step.if_]
+        then, else_ = ([own(op, store) for op in branch] for branch in (step.then, step.else_))
+        try:
+            result = await cluster.do(store.txn(compares, then, else_))
+        except SessionLost:
+            told.append("lost")
+            continue
         told.append(result.succeeded)
         items += result.results
         state = await cluster.do(cluster.stores[1 - step.node].range(prefix))
         items += [*state, None]
+        assert state.revision >= result.revision
         seen = {item.key[len(prefix) :]: item for item in state}
         assert [store.peek(item.key).value for item in state] == state
+    # The result of a write comes after the events of all earlier ones.
+    await cluster.do(watcher.txn([], [Put(prefix + b"end", b"")]))
+    watch.cancel()
+    for event in sorted(events, key=lambda event: (event.revision, event.key)):
+        items += event.before, event.now
+    items.append(await cluster.do(watcher.get(prefix + KEYS[0])))
     sessions = {store.session.id: number + 1 for number, store in enumerate(cluster.stores)}
     order = sorted(
         {revision for item in items if item for revision in (item.create_revision, item.mod_revision)}
@@ -168,11 +179,13 @@ def alike(*engines: Engine) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)
 def test_the_built_in_engines_answer_alike() -> None:
     alike(RAFT, MEMBER, PYSYNCOBJ)
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_etcd_answers_like_them() -> None:
     alike(PATIENT_ETCD)

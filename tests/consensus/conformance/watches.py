@@ -167,7 +167,10 @@ async def what_a_node_knows_ages_while_it_is_cut_off_and_is_whole_again_afterwar
     assert cut.peek_range(b"").age_s >= before + 0.4
     await c.heal(cut)
     truth = {item.key: item for item in await c.do(cut.range(b""))}
-    assert cut.peek(b"kept").value == kept and cut.peek(b"kept").age_s < 1.0
+    assert cut.peek(b"kept").value == kept
+    if c.nodes_vote:  # the read has brought the copy up to date
+        assert cut.age_s() < 1.0
+    await c.until(lambda: cut.age_s() < 1.0)
     await c.until(lambda: state_after(seen) == truth)
     assert sorted(truth) == [b"anew", b"changed", b"kept", b"new"]
     assert [event.revision for event in seen] == sorted(event.revision for event in seen)

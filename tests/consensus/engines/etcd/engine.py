@@ -40,11 +40,14 @@ class EtcdCluster(Cluster):
         self.names: dict[Store, str] = {}
         self.stores: list[EtcdStore] = [self.start(f"n{number}") for number in range(nodes)]
 
+    def address_for(self, name: str) -> str:
+        return self.members.address
+
     def start(self, name: str) -> EtcdStore:
         creation = self.creations[name] = self.creations.get(name, 0) + 1
         store = EtcdStore(
             holder=Holder(name, creation, self.records.setdefault(name, KeptSession())),
-            address=EtcdAddress.parse(self.members.address),
+            address=EtcdAddress.parse(self.address_for(name)),
             clock=RealClock(),
             entropy=self.entropy,
             timing=self.preset,
