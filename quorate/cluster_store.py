@@ -8,6 +8,7 @@ import logging
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 from typing import Literal
 
 from quorate.consensus import (
@@ -151,6 +152,17 @@ def without_etcd(error: ImportError) -> ConfigError:
     return ConfigError(f"the store in etcd needs more packages: pip install 'quorate[etcd]' ({error})")
 
 
+def require_packages(engine: str) -> None:
+    """Raise `ConfigError` if the packages for the engine with this name are missing."""
+    if engine == "pysyncobj":
+        require_library()
+    elif engine == "etcd":
+        try:
+            import_module("quorate.consensus.engines.etcd.store")
+        except ImportError as error:
+            raise without_etcd(error) from error
+
+
 def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
     """What a node says of its store when it is linked."""
     engine = setup.engine
@@ -251,6 +263,7 @@ async def open_store(
             transport=_Wire(node, links, ()),
             timing=timing,
             contacts=contacts,
+            engine=engine,
         )
         store.session.subscribe(
             lambda session, opened: _warn_of_lost_vote(node.name, store) if opened else None

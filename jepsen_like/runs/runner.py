@@ -16,7 +16,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
-from quorate.cluster_store import REPLICATED, chosen_engine
+from quorate.cluster_store import REPLICATED, require_packages
+from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError, QuorateError
 from quorate.jepsen_like.checkers import check_evidence, served_during
 from quorate.jepsen_like.history import History
@@ -88,11 +89,13 @@ class RunSpec:
             raise ConfigError(
                 f"a run needs at least one voter, not {self.nodes} nodes with {self.members} members and {self.spares} spares"
             )
-        chosen_engine(self.store, (), ())
-        if self.store not in REPLICATED or (self.spares and self.store == "pysyncobj"):
+        if self.store not in REPLICATED:
             raise ConfigError(
-                f"the store of a run must be raft, or pysyncobj without spares, not {self.store} with {self.spares}"
+                f"the store of a simulation must be raft or pysyncobj, not {without_password(self.store)}"
             )
+        require_packages(self.store)
+        if self.spares and not REPLICATED[self.store].changes_voters:
+            raise ConfigError(f"{self.store} cannot change who votes, so a run with it has no spares")
         if self.time_s <= 0 or self.rate <= 0:
             raise ConfigError(f"time and rate must be greater than 0, not {self.time_s} and {self.rate}")
 

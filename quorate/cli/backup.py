@@ -108,17 +108,23 @@ def copy(
         str | None,
         typer.Option(help="The node that gets the new directory, and founds the cluster.", metavar="NODE"),
     ] = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Copy even if the latest states of singletons are not in the store."),
+    ] = False,
     json: Json = False,
 ) -> None:
-    """Copy all keys to a new store, whose fences are higher. Stop all nodes first, and do not kill them.
+    """Copy all keys to a new store, whose fences are higher. Stop all nodes first, together, and do not kill them.
 
-    Stopped nodes have saved the states of their singletons. Names are registered again when their processes start.
+    Such nodes have saved the states of their singletons. Names are registered again when their processes start.
     """
-    found = run_command(_copy(source, Path(source).is_dir(), target, name))
+    found = run_command(_copy(source, Path(source).is_dir(), target, name, force))
     if json:
         output.print_json(found)
     elif name is None:
-        typer.echo(f"{target} has {found['keys']:,} keys. Start the nodes with --store {target}")
+        typer.echo(
+            f"{found['store']} has {found['keys']:,} keys. Start the nodes with this --store, and with empty data directories"
+        )
     else:
         typer.echo(
             f"{target} has {found['keys']:,} keys. Start {name} with it, and then the other nodes with empty "
@@ -185,7 +191,7 @@ async def read_contents(source: Path, is_directory: bool) -> "Contents":
         finally:
             file.close()
     except FileNotFoundError as error:
-        raise ConfigError(f"there is no file or directory {source}") from error
+        raise ConfigError(f"there is no file or directory {without_password(str(source))}") from error
     except ValueError as error:
         raise CommandFailed(f"{source} cannot be restored: {error}") from error
     finally:
@@ -212,14 +218,18 @@ async def _restore(source: Path, is_directory: bool, data_dir: Path, name: str) 
     return await found_cluster(await read_contents(source, is_directory), data_dir, name)
 
 
-async def _copy(source: str, is_directory: bool, target: str, name: str | None) -> dict[str, object]:
+async def _copy(
+    source: str, is_directory: bool, target: str, name: str | None, force: bool
+) -> dict[str, object]:
     from quorate.consensus.engines.raft.backup import contents_of, later_revision
     from quorate.core.runtime.real import RealClock
 
     clock = RealClock()
     old, new = etcd_at(source), etcd_at(target)
     if new is None and "://" in target:
-        raise ConfigError(f"{target} is neither a directory nor an address such as etcd://10.0.0.1:2379/name")
+        raise ConfigError(
+            f"{without_password(target)} is neither a directory nor an address such as etcd://10.0.0.1:2379/name"
+        )
     if new is None and name is None:
         raise ConfigError("a new data directory needs --name, the node that gets it")
     if new is not None and name is not None:
@@ -229,13 +239,32 @@ async def _copy(source: str, is_directory: bool, target: str, name: str | None) 
         contents = await contents_of(found, found.revision)
     else:
         contents = await read_contents(Path(source), is_directory)
+    if not force:
+        _require_states(contents)
     if new is not None:
         revision = later_revision(contents.machine.revision, int(clock.wall() * 1000))
         count = await _etcd().write_keys(new, clock, contents.machine.range(b""), revision)
-        return {"store": target, "keys": count}
+        return {"store": without_password(target), "keys": count}
     assert name is not None
     NodeName.parse(name)
     return await found_cluster(contents, Path(target), name)
+
+
+def _require_states(contents: "Contents") -> None:
+    """Raise `CommandFailed` if nodes may have states of singletons that the store lacks."""
+    from quorate.registry.records.keys import HISTORIES
+    from quorate.registry.records.singleton_records import states_on_nodes
+
+    left = states_on_nodes(contents.machine.range(HISTORIES))
+    if left:
+        where = "; ".join(
+            f"{len(names):,} on {node}, such as {names[0]!r}" for node, names in sorted(left.items())
+        )
+        raise CommandFailed(
+            f"nothing was copied, because the latest states of some singletons may not be in the store: {where}. Start the "
+            "nodes again, wait until these run, and send SIGTERM to all nodes at the same time. States over 1 MiB are never "
+            "in the store. With --force, these singletons continue from their last checkpoints"
+        )
 
 
 async def _raise_fences(address: str) -> dict[str, object]:
@@ -245,7 +274,7 @@ async def _raise_fences(address: str) -> dict[str, object]:
     clock, etcd = RealClock(), etcd_at(address)
     if etcd is None:
         raise ConfigError(
-            f"{address} is not an address such as etcd://10.0.0.1:2379/name. Other stores raise their fences themselves"
+            f"{without_password(address)} is not an address such as etcd://10.0.0.1:2379/name. Other stores raise their fences themselves"
         )
     count, above = await _etcd().raise_fences(
         etcd, clock, lambda revision: later_revision(revision, int(clock.wall() * 1000))

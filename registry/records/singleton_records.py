@@ -5,11 +5,13 @@ is encoded separately. Decoders ignore unknown fields at the end, so that a late
 nodes of this version are running.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import Codec, DecodeError, Pid, TooLarge, record
+
+from .keys import HISTORIES, decode_name
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
@@ -248,3 +250,14 @@ def decode_jobs(codec: Codec, item: KeyValue) -> dict[str, float]:
 
 def _bad(item: KeyValue) -> DecodeError:
     return DecodeError(f"{item.key!r} does not hold a valid singleton record")
+
+
+def states_on_nodes(histories: Iterable[KeyValue]) -> dict[str, list[object]]:
+    """By node: the singletons and partitions whose latest state may be there, and not in the store. Raises `DecodeError`."""
+    codec = Codec()
+    found: dict[str, list[object]] = {}
+    for item in histories:
+        history = decode_history(codec, item).ended(0)
+        for node in dict.fromkeys(state.node for state in history.missing):
+            found.setdefault(node, []).append(decode_name(item.key.removeprefix(HISTORIES)))
+    return found

@@ -1,7 +1,9 @@
 """A cluster moves to another store with the states of its singletons, and its fences never fall."""
 
 import asyncio
+import json
 import shutil
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -10,7 +12,7 @@ import pytest
 
 import quorate
 from quorate.cli import main
-from quorate.cli.failures import DONE, INTERRUPTED, USAGE
+from quorate.cli.failures import DONE, FAILED, INTERRUPTED, USAGE
 from quorate.consensus import StoreError
 from quorate.consensus.engines.etcd import copying
 from tests.consensus.engines.etcd.members import Members
@@ -18,16 +20,16 @@ from tests.core.links.support import until
 from tests.support import run
 
 from .test_members import COUNTER, Counter
-from .test_node import names
+from .test_node import names, node
 
 
 async def incremented(name: str, **store: Any) -> tuple[int, int]:
     """Start a node with this store, increment the counter, and stop the node. Returns its value and its fence."""
-    async with quorate.Node(name, cookie="test", exports=[Counter], **store) as node:
-        value = await (await node.singleton(COUNTER)).within(30).call(Counter.incr)
-        status = node.singletons.status_of("counter")
+    async with quorate.Node(name, cookie="test", exports=[Counter], **store) as one:
+        value = await (await one.singleton(COUNTER)).within(30).call(Counter.incr)
+        status = one.singletons.status_of("counter")
         assert status is not None and status.fence is not None
-        await node.drain(10)
+        await one.drain(10)
         return value, status.fence
 
 
@@ -52,6 +54,65 @@ def test_singletons_move_to_etcd_and_back(tmp_path: Path, capsys: pytest.Capture
     assert values == (1, 2, 3)
     assert list(fences) == sorted(set(fences))
     assert "already" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_store_is_copied_only_if_it_has_the_latest_states(
+    together: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The voter that stops last has no majority, so it keeps its states on its disk."""
+
+    async def stop(one: quorate.Node) -> None:
+        await one.drain(10)
+        await one.close()
+
+    async def stopped() -> list[str]:
+        voters = await names("a", "b", "c")
+        async with AsyncExitStack() as stack:
+            nodes = [
+                await stack.enter_async_context(node(x, voters, tmp_path, exports=[Counter], preset="lan"))
+                for x in voters
+            ]
+            await until(lambda: len(nodes[2].members()) == 3)
+            counter = (await nodes[2].singleton(COUNTER)).within(30)
+            await nodes[2].singletons.move("counter", voters[2])
+            await until(lambda: nodes[2].singletons.pid_of("counter") is not None)
+            await counter.call(Counter.incr)
+            if together:
+                await asyncio.gather(*map(stop, nodes))
+            else:
+                for one in nodes:
+                    await one.close()
+        return voters
+
+    a, _, c = run(stopped())
+    assert main(["recover", "--json", *(str(tmp_path / x) for x in "abc")]) == DONE
+    best = max(json.loads(capsys.readouterr().out), key=lambda row: (row["term"], row["entry"]))
+    copy = ["store", "copy", best["directory"], str(tmp_path / "new"), "--name", a]
+    if not together:
+        assert main(copy) == FAILED
+        assert f"1 on {c}, such as 'counter'" in capsys.readouterr().err
+        copy.append("--force")
+    assert main(copy) == DONE
+    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 1 + together
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["store", "copy", "nowhere", "etdc://ann:secret@h/x"],
+        ["store", "copy", "etdc://ann:secret@h/x", "etcd://h/x"],
+        ["store", "raise-fences", "etdc://ann:secret@h/x"],
+        ["node", "--store", "ann:secret@h:2379/x"],
+        ["jepsen", "sim", "--store", "etcd://ann:secret@h/x"],
+    ],
+)
+def test_a_mistyped_address_is_refused_without_its_password(
+    command: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("QUORATE_COOKIE", "test")
+    assert main(command) != DONE
+    assert "secret" not in "".join(capsys.readouterr())
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
@@ -86,8 +147,8 @@ def test_what_cannot_be_copied_as_a_whole_is_refused(
             etcd = members.address
             code, error = await asyncio.to_thread(copied, f"{etcd}/typo", str(tmp_path / "new"), *new)
             assert code == USAGE and "no keys" in error
-            async with quorate.Node(name, cookie="test", store=etcd) as node:
-                await node.ready(timeout_s=30)
+            async with quorate.Node(name, cookie="test", store=etcd) as one:
+                await one.ready(timeout_s=30)
                 code, error = await asyncio.to_thread(copied, etcd, str(tmp_path / "new"), *new)
                 assert code == USAGE and "stop the nodes" in error and name in error
             with monkeypatch.context() as broken:
@@ -95,8 +156,8 @@ def test_what_cannot_be_copied_as_a_whole_is_refused(
                 assert (await asyncio.to_thread(copied, old, f"{etcd}/half"))[0] == INTERRUPTED
             code, error = await asyncio.to_thread(copied, old, f"{etcd}/half")
             assert code == USAGE and "already" in error
-            async with quorate.Node(name, cookie="test", store=f"{etcd}/half") as node:
+            async with quorate.Node(name, cookie="test", store=f"{etcd}/half") as one:
                 with pytest.raises(StoreError, match="interrupted"):
-                    await node.store.get(b"k")
+                    await one.store.get(b"k")
 
     run(tries())

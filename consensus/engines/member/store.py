@@ -62,6 +62,7 @@ class MemberStore(StoreClient):
         transport: Transport,
         timing: Timing,
         contacts: Collection[str] = (),
+        engine: str = "raft",
     ) -> None:
         machine = StoreMachine()
         self._applier = Applier(clock, machine, self._slice_applied, self.on_swept, self._fail)
@@ -74,6 +75,7 @@ class MemberStore(StoreClient):
             machine=machine,
         )
         self._entropy = entropy
+        self._engine = engine  # of the replicas, as configured here
         self._contacts = list(contacts)
         self._cluster = b""
         self._configuration = Configuration(frozenset())
@@ -98,7 +100,7 @@ class MemberStore(StoreClient):
     def status(self) -> StoreStatus:
         machine = self._applier.machine
         return StoreStatus(
-            engine="raft",
+            engine=self._engine,
             role="stopped" if self._stopped else "member",
             leader=self._leader,
             term=self._leader_term,
