@@ -130,10 +130,16 @@ class Leader:
         if change is None or change.withdrawn:
             return
         members, target = self._journal.membership.current, change.target
+        joint = Configuration(members.voters, target.voters)
+        acked |= dict.fromkeys(change.lost, 0)
+        if not change.round and committed_index(joint, acked) >= change.index:
+            # The first acknowledgement may be much older than the last one, so ask who is still there.
+            change.round, self._heartbeat_due = self.round + 1, True
         since = change.asked_at - self._config.election_s
-        silent = [peer for peer, progress in self.peers.items() if progress.contact < since]
-        acked |= dict.fromkeys((*change.lost, *silent), 0)
-        if committed_index(Configuration(members.voters, target.voters), acked) >= change.index:
+        for peer, progress in self.peers.items():
+            if progress.acked_round < change.round or progress.contact < since:
+                acked[peer] = 0
+        if committed_index(joint, acked) >= change.index:
             self._change, change.begun = None, True
             self._reconfigure(Configuration(target.voters, members.voters, target.learners), change.asked_at)
 
@@ -342,6 +348,8 @@ class Leader:
     def handle_heartbeat_reply(self, progress: Progress, message: HeartbeatReply) -> None:
         """Process a reply to a heartbeat sent after the last entries. If those are unanswered, they may be lost."""
         progress.applied_index = max(progress.applied_index, message.applied_index)
+        if self._change is not None:
+            self._maybe_change(self._acknowledged())
         if not progress.asked_round < message.round:
             return
         match progress.state:
@@ -385,14 +393,18 @@ class Leader:
     def maybe_commit(self) -> None:
         """Commit what a quorum has made durable, if the last such entry is of this term (Raft paper 5.4.2)."""
         journal = self._journal
-        acked = {peer: progress.match_index for peer, progress in self.peers.items()}
-        acked[self._config.id] = journal.durable_index
+        acked = self._acknowledged()
         index = committed_index(journal.membership.current, acked)
         before = journal.commit_index
         if index > before and journal.log.term_at(index) == journal.term and journal.commit_to(index):
             self._uncommitted_bytes -= journal.log.size_bytes(before + 1, index)
             self._maybe_leave_joint()
         self._maybe_change(acked)
+
+    def _acknowledged(self) -> dict[NodeId, int]:
+        acked = {peer: progress.match_index for peer, progress in self.peers.items()}
+        acked[self._config.id] = self._journal.durable_index
+        return acked
 
     def _confirm_reads(self) -> None:
         rounds = {peer: progress.acked_round for peer, progress in self.peers.items()}

@@ -133,15 +133,17 @@ class Recovered:
 
 @dataclass(slots=True)
 class Change:
-    """A request to change the configuration. It begins as soon as a quorum before it, and one after it, has the entry `index`.
+    """A request to change the configuration. It begins when a quorum before it, and one after it, has the entry `index`.
 
-    `lost` are voters that have lost their disks. They count as silent. When it has `begun`, it is in the leader's log.
+    They must also have replied to `round`, which was sent after that. `lost` are voters that have lost their disks. They count as
+    silent. When it has `begun`, it is in the leader's log.
     """
 
     target: Configuration
     lost: frozenset[NodeId] = frozenset()
     index: int = 0
     asked_at: float = 0.0
+    round: int = 0
     begun: bool = False
     withdrawn: bool = False
 

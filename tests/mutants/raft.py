@@ -13,8 +13,8 @@ MUTANTS = (
     Mutant(
         "a change of voters begun before the others can commit it",
         "leader.py",
-        "committed_index(Configuration(members.voters, target.voters), acked) >= change.index",
-        "acked",
+        "if committed_index(joint, acked) >= change.index",
+        "if acked",
         first="test_membership.py::test_a_voter_is_replaced_only_with_a_majority_of_the_voters_of_before",
     ),
     Mutant(
@@ -41,8 +41,8 @@ MUTANTS = (
     Mutant(
         "voters changed before the new ones can commit it",
         "leader.py",
-        "committed_index(Configuration(members.voters, target.voters), acked)",
-        "committed_index(members, acked)",
+        "joint = Configuration(members.voters, target.voters)",
+        "joint = members",
         first="test_membership.py::test_no_change_begins_that_could_not_be_committed",
     ),
     Mutant(
@@ -298,8 +298,8 @@ MUTANTS = (
     Mutant(
         "leader counts its own entries before they are durable",
         "leader.py",
-        "acked[self._config.id] = journal.durable_index",
-        "acked[self._config.id] = journal.log.last_index",
+        "acked[self._config.id] = self._journal.durable_index",
+        "acked[self._config.id] = self._journal.log.last_index",
         first="test_durability.py::test_an_own_vote_counts_when_it_is_durable",
     ),
     Mutant(

@@ -251,7 +251,8 @@ class RaftStore(StoreClient):
         log.warning("%s, as requested", change.done)
         if self._replica.leading():  # otherwise, this node is no longer told who is running
             then = consequences(raft.configuration, self._running())[0]
-        return f"{change.done}; {then.replace('would be', 'are')}"
+        back = ", and has joined again" * (action == "remove" and not change.is_in(raft.configuration))
+        return f"{change.done}{back}; {then.replace('would be', 'are')}"
 
     async def _carry_out(
         self, change: VoterChange, plan: Callable[[], VoterChange], force: bool
@@ -273,13 +274,13 @@ class RaftStore(StoreClient):
                 if settled and (change.is_in(members) or (begun and raft.term == term)):
                     return change
                 if raft.term != term or not self._replica.leading():
-                    if begun or change.is_in(members):
+                    if begun or change.is_under_way(members):
                         raise OutcomeUnknown(
                             "another node leads now, and may complete the change. See `quorate members`"
                         )
                     raise NotLeader(self._replica.leader)
                 if self._clock.monotonic() >= deadline:
-                    raise too_late(CHANGE_S, late, begun=begun or change.is_in(members))
+                    raise too_late(CHANGE_S, late, begun=begun or change.is_under_way(members))
                 if settled and not begun:
                     change = plan()
                     late = [] if force else lacking(change, raft.progress(), committed)

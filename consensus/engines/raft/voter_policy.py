@@ -65,6 +65,10 @@ class VoterChange:
             and _have_left(before.members, target.members, members.members)
         )
 
+    def is_under_way(self, members: Configuration) -> bool:
+        """Whether it `is_in` this configuration, or will be when a joint one is left."""
+        return self.is_in(replace(members, outgoing=frozenset()))
+
 
 def _have_left(before: frozenset[NodeId], target: frozenset[NodeId], now: frozenset[NodeId]) -> bool:
     leaving = set(map(name_of, before)).difference(map(name_of, target))

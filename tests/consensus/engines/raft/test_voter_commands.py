@@ -404,3 +404,48 @@ def test_a_change_whose_caller_has_given_up_does_not_begin_later() -> None:
         await world.stop()
 
     run_virtual(main())
+
+
+def test_a_change_does_not_begin_if_its_new_voter_dies_during_one_slow_sync() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.kill("c")
+        await world.pass_time(2.0)
+        world.disk("b").latency_s = 0.1
+        changing = asyncio.ensure_future(leader.change_voters("promote", ["d"]))
+        await world.pass_time(0.02)
+        world.kill("d")
+        with pytest.raises(ConfigError, match="d is not running"):
+            await changing
+        assert voters(world) == "abc"
+        await put(await world.ready(), b"k")
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_change_goes_on_when_its_new_voter_is_back_from_a_pause() -> None:
+    async def main() -> None:
+        world = await with_learner()
+        leader = await world.led_by("a")
+        world.kill("c")
+        await world.pass_time(2.0)
+        world.disk("b").freeze()
+        changing = asyncio.ensure_future(leader.change_voters("promote", ["d"]))
+        await world.pass_time(0.02)
+        world.sleep_node("d")
+        await world.pass_time(1.4 * world.timing.election_s)
+        world.disk("b").thaw()
+        await world.pass_time(0.2 * world.timing.election_s)
+        world.wake("d")
+        assert "d now votes" in await changing
+        await world.stop()
+
+    run_virtual(main())
+
+
+def test_a_promotion_that_the_cluster_has_begun_by_itself_has_an_unknown_outcome() -> None:
+    wanted = voter_commands.promote(MEMBERS, "d")
+    joint = Configuration(frozenset(f"{x}/1" for x in "abcde"), MEMBERS.voters)
+    assert wanted.is_under_way(joint) and not wanted.is_in(joint) and not wanted.is_under_way(MEMBERS)
