@@ -239,8 +239,7 @@ async def _copy(
         contents = await contents_of(found, found.revision)
     else:
         contents = await read_contents(Path(source), is_directory)
-    if not force:
-        _require_states(contents)
+    _check_states(contents, force=force, of_backup=old is None and not is_directory)
     if new is not None:
         revision = later_revision(contents.machine.revision, int(clock.wall() * 1000))
         count = await _etcd().write_keys(new, clock, contents.machine.range(b""), revision)
@@ -250,21 +249,33 @@ async def _copy(
     return await found_cluster(contents, Path(target), name)
 
 
-def _require_states(contents: "Contents") -> None:
-    """Raise `CommandFailed` if nodes may have states of singletons that the store lacks."""
-    from quorate.registry.records.keys import HISTORIES
-    from quorate.registry.records.singleton_records import states_on_nodes
-
-    left = states_on_nodes(contents.machine.range(HISTORIES))
-    if left:
-        where = "; ".join(
-            f"{len(names):,} on {node}, such as {names[0]!r}" for node, names in sorted(left.items())
+def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
+    """Raise `CommandFailed` if the store may lack the latest states of singletons. Warn if it may lack earlier ones."""
+    if not force and (where := _states_on_nodes(contents, latest=True)):
+        advice = (
+            "A backup has only the checkpoints of what was running"
+            if of_backup
+            else "Unless they are over 1 MiB, start the nodes again, wait until these run, and send SIGTERM to all nodes at the same time"
         )
         raise CommandFailed(
-            f"nothing was copied, because the latest states of some singletons may not be in the store: {where}. Start the "
-            "nodes again, wait until these run, and send SIGTERM to all nodes at the same time. States over 1 MiB are never "
-            "in the store. With --force, these singletons continue from their last checkpoints"
+            f"nothing was copied, because the latest states of some singletons or partitions of entities may not be in the store: "
+            f"{where}. {advice}. With --force, they continue from their last checkpoints"
         )
+    if where := _states_on_nodes(contents, latest=False):
+        typer.echo(
+            f"quorate: earlier owners were killed or cut off. If they have left states for `reconcile`, those are not copied: {where}",
+            err=True,
+        )
+
+
+def _states_on_nodes(contents: "Contents", *, latest: bool) -> str:
+    from quorate.registry.records.keys import HISTORIES  # slow to import
+    from quorate.registry.records.singleton_records import states_on_nodes
+
+    left = states_on_nodes(contents.machine.range(HISTORIES), latest=latest)
+    return "; ".join(
+        f"{len(names):,} on {node}, such as {names[0]!r}" for node, names in sorted(left.items())
+    )
 
 
 async def _raise_fences(address: str) -> dict[str, object]:

@@ -252,12 +252,17 @@ def _bad(item: KeyValue) -> DecodeError:
     return DecodeError(f"{item.key!r} does not hold a valid singleton record")
 
 
-def states_on_nodes(histories: Iterable[KeyValue]) -> dict[str, list[object]]:
-    """By node: the singletons and partitions whose latest state may be there, and not in the store. Raises `DecodeError`."""
+def states_on_nodes(histories: Iterable[KeyValue], *, latest: bool) -> dict[str, list[object]]:
+    """By node: the singletons and partitions that may have left a state there. Raises `DecodeError`.
+
+    With `latest`, only states of their last owners count. Otherwise, only earlier ones, which are for `reconcile`.
+    """
     codec = Codec()
     found: dict[str, list[object]] = {}
     for item in histories:
         history = decode_history(codec, item).ended(0)
-        for node in dict.fromkeys(state.node for state in history.missing):
+        for node in dict.fromkeys(
+            one.node for one in history.missing if (one.fence == history.fence) == latest
+        ):
             found.setdefault(node, []).append(decode_name(item.key.removeprefix(HISTORIES)))
     return found

@@ -95,6 +95,8 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
         copy.append("--force")
     assert main(copy) == DONE
     assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 1 + together
+    assert main(["store", "copy", str(tmp_path / "new"), str(tmp_path / "next"), "--name", a]) == DONE
+    assert ("earlier owners" in capsys.readouterr().err) != together
 
 
 @pytest.mark.parametrize(

@@ -219,7 +219,7 @@ class Connection:
             found = await self._sent(
                 lambda channel: rpc.KVStub(channel).Range, rpc.RangeRequest(key=key), timeout_s
             )
-            origin = int(found.kvs[0].value) if found.kvs else 0
+            origin = self.read_origin(found.kvs[0].value) if found.kvs else 0
             if origin < 0:
                 raise StoreError(
                     f"the copy to {self._address.prefix.decode()} in etcd was interrupted: remove its keys with "
@@ -238,6 +238,17 @@ class Connection:
         self._learn(reply.header, known)
         self.check()
         return reply
+
+    def read_origin(self, value: bytes) -> int:
+        """Read the value of `ORIGIN`. Raises a `StoreError`."""
+        try:
+            return int(value)
+        except ValueError:
+            key = (self._address.prefix + ORIGIN).decode()
+            raise StoreError(
+                f"another program has written {value[:40]!r} to {key} in etcd. Stop all nodes, delete that key, and run "
+                "`quorate store raise-fences`"
+            ) from None
 
     def _learn(self, header: Any, known: int) -> None:
         """Take the state of etcd from a reply. It must not be older than `known`, the revision when the request was sent."""

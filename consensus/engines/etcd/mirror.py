@@ -208,8 +208,8 @@ class Mirror:
     async def _take(self, records: Sequence[Event], keys: Sequence[Event]) -> None:
         """Bring the copy up to date, a slice in each turn of the loop."""
         for event in records:
-            origin = int(event.now.value) if RECORDS + event.key == ORIGIN and event.now is not None else None
-            if origin not in (None, self._connection.origin):
+            written = event.now if RECORDS + event.key == ORIGIN else None
+            if written is not None and written.value != b"%d" % self._connection.origin:
                 self._connection.went_back("the fences were raised while this node was running")
         self._changed(_applied(self.records, records), ())
         for start in range(0, len(keys), SLICE):
