@@ -13,6 +13,7 @@ import pytest
 import quorate
 from quorate.cli import main
 from quorate.cli.failures import DONE, FAILED, INTERRUPTED, USAGE
+from quorate.cli.jepsen import NO_VERDICT
 from quorate.consensus import StoreError
 from quorate.consensus.engines.etcd import copying
 from tests.consensus.engines.etcd.members import Members
@@ -113,7 +114,7 @@ def test_a_mistyped_address_is_refused_without_its_password(
     command: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("QUORATE_COOKIE", "test")
-    assert main(command) != DONE
+    assert main(command) == (NO_VERDICT if command[0] == "jepsen" else USAGE)
     assert "secret" not in "".join(capsys.readouterr())
 
 

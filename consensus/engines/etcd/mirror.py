@@ -250,7 +250,7 @@ def _applied(space: KeySpace, events: Sequence[Event]) -> list[Event]:
     applied = []
     for event in events:
         if event.now is not None:
-            before = space.get(event.key) or space.remove(event.key)  # it may be hidden
+            before = space.get(event.key) or space.remove(event.key)  # `get` does not see a hidden key
             space.put(event.now)
         else:
             before = space.remove(event.key)

@@ -68,7 +68,7 @@ class EtcdStore:
         self, *, holder: Holder, address: EtcdAddress, clock: Clock, entropy: Entropy, timing: Timing
     ) -> None:
         if timing.session_ttl_s < SESSION_S:
-            # Only `local` promises much more than that.
+            # Warn only if the difference is large, as with the preset `local`.
             log.log(
                 logging.WARNING if timing.session_ttl_s < SESSION_S / 2 else logging.INFO,
                 "%s: with etcd, a dead node is noticed after %g s instead of %g s, because shorter sessions would end "

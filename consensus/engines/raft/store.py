@@ -60,12 +60,12 @@ from .voter_commands import (
     MemberStatus,
     consequences,
     demote,
-    lacking,
+    new_voters_behind,
     promote,
     remove,
     replace,
     require_running,
-    too_late,
+    timeout_error,
 )
 from .voter_policy import VoterChange
 from .voters import VoterAdmission
@@ -251,7 +251,8 @@ class RaftStore(StoreClient):
         log.warning("%s, as requested", change.done)
         if self._replica.leading():  # otherwise, this node is no longer told who is running
             then = consequences(raft.configuration, self._running())[0]
-        back = ", and has joined again" * (action == "remove" and not change.is_in(raft.configuration))
+        rejoined = action == "remove" and not change.is_in(raft.configuration)
+        back = ", and has joined again" if rejoined else ""
         return f"{change.done}{back}; {then.replace('would be', 'are')}"
 
     async def _carry_out(
@@ -280,10 +281,10 @@ class RaftStore(StoreClient):
                         )
                     raise NotLeader(self._replica.leader)
                 if self._clock.monotonic() >= deadline:
-                    raise too_late(CHANGE_S, late, begun=begun or change.is_under_way(members))
+                    raise timeout_error(CHANGE_S, late, begun=begun or change.is_under_way(members))
                 if settled and not begun:
                     change = plan()
-                    late = [] if force else lacking(change, raft.progress(), committed)
+                    late = [] if force else new_voters_behind(change, raft.progress(), committed)
                     if not force and not late:
                         require_running(change, self._running())
                     if request is not None and (late or request.target != change.target):

@@ -101,13 +101,13 @@ def require_running(change: VoterChange, running: Collection[str]) -> None:
         raise ConfigError(f"{then}. Nothing was changed; use --force if this is what you want")
 
 
-def lacking(change: VoterChange, progress: Mapping[NodeId, PeerProgress], index: int) -> list[str]:
+def new_voters_behind(change: VoterChange, progress: Mapping[NodeId, PeerProgress], index: int) -> list[str]:
     """The new voters that do not have the log up to `index`. Their votes would not help when another voter fails."""
     filled = {name_of(one) for one, peer in progress.items() if peer.match_index >= index}
     return [name for name in _new_voters(change) if name not in filled]
 
 
-def too_late(limit_s: float, late: Sequence[str], *, begun: bool) -> Exception:
+def timeout_error(limit_s: float, late: Sequence[str], *, begun: bool) -> Exception:
     """The error for a change that is not complete in time. `late` are new voters that do not have the log."""
     if late:
         return ConfigError(

@@ -100,7 +100,7 @@ async def a_node_that_has_lost_a_session_gets_one_that_lasts_longer(c: Cluster) 
     await c.heal(cut)
     await c.until(cut.session.valid)
     lifetimes = {info.id: info.ttl_s for info in await c.do(other.sessions())}
-    assert lifetimes[other.session.id] == c.timing.session_ttl_s
+    assert lifetimes[other.session.id] == c.timing.session_ttl_s < c.timing.busy_ttl_s
     assert lifetimes[cut.session.id] == c.timing.busy_ttl_s
 
 

@@ -1,6 +1,7 @@
 """All engines answer the same programs in the same way."""
 
 import asyncio
+import secrets
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -8,7 +9,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 import pytest
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
 from quorate.consensus import Compare, Delete, Event, Get, KeyValue, Op, Put, SessionLost, Store
@@ -159,16 +160,17 @@ def started(engine: Engine, runner: asyncio.Runner) -> Iterator[Subject]:
 
 
 def alike(*engines: Engine) -> None:
-    """Run a thousand programs on the `memory` engine and on these. (Shrinking would take hours.)"""
+    """Run half of a thousand programs on the `memory` engine and on these. (Shrinking would take hours.)"""
     with asyncio.Runner() as runner, ExitStack() as stack:
         expected, *subjects = [stack.enter_context(started(one, runner)) for one in (MEMORY, *engines)]
 
         @settings(
-            max_examples=1000,
+            max_examples=500,
             phases=[Phase.explicit, Phase.reuse, Phase.generate],
             deadline=None,
             suppress_health_check=[HealthCheck.too_slow],
         )
+        @seed(secrets.randbits(64))  # the halves must differ, also where Hypothesis fixes its seed
         @given(programs)
         def compare(program: list[Step]) -> None:
             wanted = expected.answers(program)
@@ -179,13 +181,13 @@ def alike(*engines: Engine) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
-def test_the_built_in_engines_answer_alike() -> None:
+@pytest.mark.parametrize("half", [1, 2])
+def test_the_built_in_engines_answer_alike(half: int) -> None:
     alike(RAFT, MEMBER, PYSYNCOBJ)
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.parametrize("half", [1, 2])
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
-def test_etcd_answers_like_them() -> None:
+def test_etcd_answers_like_them(half: int) -> None:
     alike(PATIENT_ETCD)

@@ -1,10 +1,11 @@
 """What operators see of the voters, and the changes that they ask for."""
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus import OutcomeUnknown, StoreChannel, VoterPlan
+from quorate.consensus import OutcomeUnknown, RaftStore, StoreChannel, VoterPlan
 from quorate.consensus.engines.client.protocol import name_of
 from quorate.consensus.engines.raft import voter_commands
 from quorate.consensus.raft import Configuration, Raft
@@ -18,6 +19,15 @@ from .world import World, put
 
 MEMBERS = Configuration(frozenset({"a/1", "b/1", "c/1"}), learners=frozenset({"d/1"}))
 ALL = frozenset("abcd")
+
+
+async def without_c(fault: Callable[[World, str], object]) -> tuple[World, RaftStore]:
+    """The voters a, b and c, and the learner d. The leader a has noticed that this fault has hit c."""
+    world = await with_learner()
+    leader = await world.led_by("a")
+    fault(world, "c")
+    await world.pass_time(2.0)
+    return world, leader
 
 
 def test_a_node_gets_a_vote_or_that_of_another() -> None:
@@ -312,10 +322,7 @@ def test_a_change_does_not_begin_if_its_new_voter_dies_while_it_waits_for_a_disk
     command: tuple[str, str],
 ) -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.kill("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.kill)
         world.disk("b").freeze()
         changing = asyncio.ensure_future(leader.change_voters(*command))
         await world.pass_time(0.1)
@@ -337,10 +344,7 @@ def test_a_change_has_succeeded_even_if_the_old_voter_joins_again_immediately(
     command: tuple[str, str],
 ) -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.kill("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.kill)
         changing = asyncio.ensure_future(leader.change_voters(*command))
         await world.until(lambda: "c" not in members(world))
         await world.start("c")
@@ -352,10 +356,7 @@ def test_a_change_has_succeeded_even_if_the_old_voter_joins_again_immediately(
 
 def test_a_voter_that_returns_while_its_removal_waits_for_a_disk_keeps_its_vote() -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.isolate("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.isolate)
         world.disk("b").freeze()
         removal = asyncio.ensure_future(leader.change_voters("remove", ["c"]))
         await world.pass_time(0.1)
@@ -373,15 +374,14 @@ def test_a_voter_that_returns_while_its_removal_waits_for_a_disk_keeps_its_vote(
 
 def test_a_voter_that_returns_while_it_is_being_replaced_becomes_a_learner() -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.isolate("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.isolate)
         world.disk("b").latency_s = 0.04
         changing = asyncio.ensure_future(leader.change_voters("replace", ["c", "d"]))
         await world.pass_time(0.001)
         world.heal()
         assert "d now votes in place of c" in await changing
+        await world.until(lambda: members(world) == "abcd")
+        assert voters(world) == "abd"
         await world.stop()
 
     run_virtual(main())
@@ -408,10 +408,7 @@ def test_a_change_whose_caller_has_given_up_does_not_begin_later() -> None:
 
 def test_a_change_does_not_begin_if_its_new_voter_dies_during_one_slow_sync() -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.kill("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.kill)
         world.disk("b").latency_s = 0.1
         changing = asyncio.ensure_future(leader.change_voters("promote", ["d"]))
         await world.pass_time(0.02)
@@ -427,10 +424,7 @@ def test_a_change_does_not_begin_if_its_new_voter_dies_during_one_slow_sync() ->
 
 def test_a_change_goes_on_when_its_new_voter_is_back_from_a_pause() -> None:
     async def main() -> None:
-        world = await with_learner()
-        leader = await world.led_by("a")
-        world.kill("c")
-        await world.pass_time(2.0)
+        world, leader = await without_c(World.kill)
         world.disk("b").freeze()
         changing = asyncio.ensure_future(leader.change_voters("promote", ["d"]))
         await world.pass_time(0.02)
@@ -445,7 +439,7 @@ def test_a_change_goes_on_when_its_new_voter_is_back_from_a_pause() -> None:
     run_virtual(main())
 
 
-def test_a_promotion_that_the_cluster_has_begun_by_itself_has_an_unknown_outcome() -> None:
+def test_a_promotion_is_under_way_in_a_joint_configuration_that_contains_it() -> None:
     wanted = voter_commands.promote(MEMBERS, "d")
     joint = Configuration(frozenset(f"{x}/1" for x in "abcde"), MEMBERS.voters)
     assert wanted.is_under_way(joint) and not wanted.is_in(joint) and not wanted.is_under_way(MEMBERS)
