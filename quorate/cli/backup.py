@@ -269,10 +269,12 @@ def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None
 
 
 def _states_on_nodes(contents: "Contents", *, latest: bool) -> str:
-    from quorate.registry.records.keys import HISTORIES  # slow to import
+    from quorate.registry.records.keys import CHECKPOINTS, HISTORIES  # slow to import
     from quorate.registry.records.singleton_records import states_on_nodes
 
-    left = states_on_nodes(contents.machine.range(HISTORIES), latest=latest)
+    left = states_on_nodes(
+        [*contents.machine.range(HISTORIES), *contents.machine.range(CHECKPOINTS)], latest=latest
+    )
     return "; ".join(
         f"{len(names):,} on {node}, such as {names[0]!r}" for node, names in sorted(left.items())
     )

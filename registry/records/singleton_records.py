@@ -5,13 +5,13 @@ is encoded separately. Decoders ignore unknown fields at the end, so that a late
 nodes of this version are running.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import Codec, DecodeError, Pid, TooLarge, record
 
-from .keys import HISTORIES, decode_name
+from .keys import CHECKPOINTS, HISTORIES, decode_name
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
@@ -252,17 +252,23 @@ def _bad(item: KeyValue) -> DecodeError:
     return DecodeError(f"{item.key!r} does not hold a valid singleton record")
 
 
-def states_on_nodes(histories: Iterable[KeyValue], *, latest: bool) -> dict[str, list[object]]:
-    """By node: the singletons and partitions that may have left a state there. Raises `DecodeError`.
+def states_on_nodes(items: Sequence[KeyValue], *, latest: bool) -> dict[str, list[object]]:
+    """By node: the singletons and partitions that may have left a state there, according to these histories and checkpoints.
 
-    With `latest`, only states of their last owners count. Otherwise, only earlier ones, which are for `reconcile`.
+    With `latest`, only states that no later checkpoint has replaced count; otherwise, only the others. Raises `DecodeError`.
     """
     codec = Codec()
+    saved_by = {
+        item.key.removeprefix(CHECKPOINTS): decode_checkpoint(codec, item).fence
+        for item in items
+        if item.key.startswith(CHECKPOINTS)
+    }
     found: dict[str, list[object]] = {}
-    for item in histories:
-        history = decode_history(codec, item).ended(0)
-        for node in dict.fromkeys(
-            one.node for one in history.missing if (one.fence == history.fence) == latest
-        ):
-            found.setdefault(node, []).append(decode_name(item.key.removeprefix(HISTORIES)))
+    for item in items:
+        if item.key.startswith(HISTORIES):
+            name = item.key.removeprefix(HISTORIES)
+            missing = decode_history(codec, item).ended(0).missing
+            nodes = {one.node for one in missing if (one.fence >= saved_by.get(name, 0)) == latest}
+            for node in sorted(nodes):
+                found.setdefault(node, []).append(decode_name(name))
     return found

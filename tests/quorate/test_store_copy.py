@@ -57,15 +57,11 @@ def test_singletons_move_to_etcd_and_back(tmp_path: Path, capsys: pytest.Capture
     assert "already" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("drained", [False, True])
 def test_a_store_is_copied_only_if_it_has_the_latest_states(
-    together: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    drained: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The voter that stops last has no majority, so it keeps its states on its disk."""
-
-    async def stop(one: quorate.Node) -> None:
-        await one.drain(10)
-        await one.close()
 
     async def stopped() -> list[str]:
         voters = await names("a", "b", "c")
@@ -79,25 +75,24 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
             await nodes[2].singletons.move("counter", voters[2])
             await until(lambda: nodes[2].singletons.pid_of("counter") is not None)
             await counter.call(Counter.incr)
-            if together:
-                await asyncio.gather(*map(stop, nodes))
-            else:
-                for one in nodes:
-                    await one.close()
+            if drained:  # while all of them still run
+                await asyncio.gather(*(one.drain(10) for one in nodes))
+            for one in nodes:
+                await one.close()
         return voters
 
     a, _, c = run(stopped())
     assert main(["recover", "--json", *(str(tmp_path / x) for x in "abc")]) == DONE
     best = max(json.loads(capsys.readouterr().out), key=lambda row: (row["term"], row["entry"]))
     copy = ["store", "copy", best["directory"], str(tmp_path / "new"), "--name", a]
-    if not together:
+    if not drained:
         assert main(copy) == FAILED
         assert f"1 on {c}, such as 'counter'" in capsys.readouterr().err
         copy.append("--force")
     assert main(copy) == DONE
-    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 1 + together
+    assert run(incremented(a, data_dir=tmp_path / "new"))[0] == 1 + drained
     assert main(["store", "copy", str(tmp_path / "new"), str(tmp_path / "next"), "--name", a]) == DONE
-    assert ("earlier owners" in capsys.readouterr().err) != together
+    assert ("earlier owners" in capsys.readouterr().err) != drained
 
 
 @pytest.mark.parametrize(
