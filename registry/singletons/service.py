@@ -50,7 +50,7 @@ from quorate.registry.routing.transport import SingletonTransport
 
 from .context import HostConfig
 from .host import Host
-from .shutdown import report_unsaved, save_parked
+from .shutdown import report_unsaved, save_parked, stay_for_others
 from .wants import Wants
 
 log = logging.getLogger("quorate.registry")
@@ -60,7 +60,6 @@ TICK_S = 0.5
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
 STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
 RETRY_S = 0.2
-NOTICE_S = 0.5  # nodes that are all stopped at once know of each other after this long
 CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member again although it still stops singletons
 
 
@@ -340,8 +339,8 @@ class Singletons:
         A singleton that is not handed over in time, or cannot run elsewhere, is stopped. Its state becomes
         the checkpoint, or is parked. The `deadline_s` seconds include that.
 
-        Nodes without a vote save their states in the store. If too few voters would remain for that, a voter waits for those
-        nodes until the deadline.
+        Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
+        voter waits for those nodes until the deadline.
         """
         until = self._clock.monotonic() + deadline_s
         self._drained = True
@@ -357,18 +356,7 @@ class Singletons:
             await save_parked(self._host, until - self._clock.monotonic())
         left = [name for name in here if name not in moved]
         parked = [name for name in self._parking.names() if name not in here]  # from before the drain
-        if self._guests():
-            await sleep(self._clock, min(NOTICE_S, deadline_s))
-            left_s = until - self._clock.monotonic()
-            if self._is_needed():
-                log.warning(
-                    "%s waits at most %.0f s for %d nodes without a vote to stop. Without it, they cannot save the states of their "
-                    "singletons, because too few other voters are running",
-                    self._node.name,
-                    left_s,
-                    len(self._guests()),
-                )
-            await self._until(lambda: not self._is_needed(), left_s)
+        await stay_for_others(self._host, until)
         return DrainReport(len(here) - len(left), tuple(map(decode_name, left + parked)))
 
     async def stop(self) -> None:
@@ -549,19 +537,6 @@ class Singletons:
             and not self._host.given
             and not any(runner.routers for runner in self._host.runners.values())
         )
-
-    def _guests(self) -> list[str]:
-        """The nodes without a vote that can run singletons, if this one has a vote."""
-        voters = self._store.status().voters
-        members = self._directory.members.values() if self._node.name in voters else ()
-        return [member.node for member in members if member.exports and member.node not in voters]
-
-    def _is_needed(self) -> bool:
-        """Whether there are such nodes, and the voters are a majority only with this one."""
-        voters, members = self._store.status().voters, self._directory.members
-        others = [members[node] for node in voters if node in members and node != self._node.name]
-        remain = sum(not other.draining for other in others)
-        return self._store.session.valid() and remain <= len(voters) // 2 and bool(self._guests())
 
     def _can_hand_over(self) -> bool:
         """Whether another node could take something that runs here. True if nothing runs here."""

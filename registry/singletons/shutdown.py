@@ -2,7 +2,7 @@
 
 A node that stops gives up the ownership, with the state as the checkpoint. A node that has lost its session
 may not act any more. It stops the process, and parks the state here for the next owner. A node without a disk
-has to pass on what is parked there before it stops.
+has to pass on what is parked there before it stops. A voter stays while other nodes need it to save their states.
 """
 
 import asyncio
@@ -29,6 +29,7 @@ PARKED = "this node has lost its session, so the state of %s is parked here for 
 REMOVED = "removed"  # the exit reason of a singleton that was removed
 SAVED_AT_ONCE = 100  # parked states
 NAMED_UNSAVED = 100  # singletons in one line of the log
+NOTICE_S = 0.5  # nodes that are stopped together know of each other after this long
 
 
 # -- after the loss of the session ---------------------------------------------------------------------------
@@ -213,3 +214,48 @@ def report_unsaved(host: HostContext) -> None:
             host.node.name,
             some_singletons(names, NAMED_UNSAVED),
         )
+
+
+# -- before a voter stops ------------------------------------------------------------------------------------
+
+
+async def stay_for_others(host: HostContext, until: float) -> None:
+    """If the voters are a majority only with this one, wait until other nodes have saved their states, at most `until` then."""
+    if host.node.name not in host.store.status().voters or not (_guests(host) or _other_owners(host)):
+        return
+    await sleep(host.clock, min(NOTICE_S, until - host.now()))
+    if waiting := _depend_on_this_voter(host):
+        log.warning(
+            "%s waits at most %.0f s for %d nodes to save the states of their singletons. They cannot do that without it, because "
+            "too few other voters are running",
+            host.node.name,
+            until - host.now(),
+            len(waiting),
+        )
+    while waiting and host.now() < until:
+        waiting = _depend_on_this_voter(host)
+        # Also after the last state is saved, so that its owner hears of that.
+        await sleep(host.clock, min(RETRY_S, until - host.now()))
+
+
+def _depend_on_this_voter(host: HostContext) -> set[str]:
+    """The nodes that may still have to save states, if there would be no majority for that without this voter."""
+    voters, members = host.store.status().voters, host.directory.members
+    staying = [
+        node for node in voters if node != host.node.name and node in members and not members[node].draining
+    ]
+    if len(staying) > len(voters) // 2 or not host.store.session.valid():
+        return set()
+    return _guests(host) | {
+        node for node in _other_owners(host) if node in members and members[node].draining
+    }
+
+
+def _guests(host: HostContext) -> set[str]:
+    """The nodes without a vote that can run singletons. They may have no disk, so they count before they begin to drain."""
+    voters = host.store.status().voters
+    return {node for node, member in host.directory.members.items() if member.exports and node not in voters}
+
+
+def _other_owners(host: HostContext) -> set[str]:
+    return {own.node for own in host.directory.owners.values()} - {host.node.name}

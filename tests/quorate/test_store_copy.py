@@ -63,6 +63,10 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
 ) -> None:
     """The voter that stops last has no majority, so it keeps its states on its disk."""
 
+    async def stop(one: quorate.Node) -> None:
+        await one.drain(10)
+        await one.close()
+
     async def stopped() -> list[str]:
         voters = await names("a", "b", "c")
         async with AsyncExitStack() as stack:
@@ -75,8 +79,8 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
             await nodes[2].singletons.move("counter", voters[2])
             await until(lambda: nodes[2].singletons.pid_of("counter") is not None)
             await counter.call(Counter.incr)
-            if drained:  # while all of them still run
-                await asyncio.gather(*(one.drain(10) for one in nodes))
+            if drained:
+                await asyncio.gather(*map(stop, nodes))
             for one in nodes:
                 await one.close()
         return voters

@@ -147,6 +147,42 @@ def test_when_all_nodes_stop_the_states_of_one_without_a_disk_are_kept(later_s: 
     simulate(main)
 
 
+@pytest.mark.parametrize("later_s", [0, 0.3])
+@pytest.mark.parametrize("owner", ["n1", "n2", "n3"])
+def test_when_all_voters_stop_the_store_gets_the_states_of_the_slowest(
+    owner: str, later_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The two other voters have nothing to hand over. If they left, there would be no majority."""
+    monkeypatch.setattr(Counter, "slow_s", 2.0)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Counter]) as sim:
+            await counters_on(sim, owner)
+            others = [asyncio.ensure_future(sim.stop(short)) for short in sim.names if short != owner]
+            await sim.run_for(later_s)
+            await asyncio.gather(sim.stop(owner), *others)
+            for short in sim.names:
+                if short != owner:
+                    sim.restart(short)
+            rest = [short for short in sim.names if short != owner]
+            await asyncio.gather(*map(sim.up, rest))
+            await all_have_counted(sim, rest[0], 2)
+
+    simulate(main)
+
+
+def test_a_voter_does_not_wait_for_voters_that_keep_running() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Counter]) as sim:
+            await counters_on(sim, "n3")
+            await sim.stop("n1")
+            began = sim.now
+            await drained(sim, "n2", 30.0)
+            assert sim.now - began < 5
+
+    simulate(main)
+
+
 def test_a_voter_that_is_restarted_alone_does_not_wait_for_nodes_without_a_disk() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=4, members=1, exports=[Counter]) as sim:
