@@ -10,7 +10,7 @@ SEEDS ?= 1..100
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test fast lint bench sim etcd planted mutants format clean
+.PHONY: help demo test long fast lint bench sim etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -28,11 +28,14 @@ $(READY): pyproject.toml Makefile
 demo: $(READY)   ## three nodes, a kill, a partition, a heal; under a minute
 	@$(BIN)/quorate demo
 
-test: $(READY)   ## all tests
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal
+test: $(READY)   ## the tests, in some minutes
+	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not long'
+
+long: $(READY)   ## the remaining tests, which try many random cases; CI runs them too
+	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m long
 
 fast: $(READY)   ## the tests without the slow ones
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not slow'
+	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not slow and not long'
 
 lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, and the files in deploy/
 	@$(BIN)/ruff check .

@@ -36,7 +36,7 @@ def is_running(pid: int) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("store", ["raft", "etcd"])
+@pytest.mark.parametrize("store", ["raft", pytest.param("etcd", marks=pytest.mark.long)])
 def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
     if store == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")

@@ -182,6 +182,7 @@ def alike(*engines: Engine) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("half", [1, 2])
+@pytest.mark.long
 def test_the_built_in_engines_answer_alike(half: int) -> None:
     alike(RAFT, MEMBER, PYSYNCOBJ)
 
@@ -189,5 +190,6 @@ def test_the_built_in_engines_answer_alike(half: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("half", [1, 2])
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+@pytest.mark.long
 def test_etcd_answers_like_them(half: int) -> None:
     alike(PATIENT_ETCD)

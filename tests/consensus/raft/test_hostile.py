@@ -88,6 +88,7 @@ def told(raft: Core, sender: str, message: Message) -> None:
     st.booleans(),
     st.lists(st.tuples(st.sampled_from("bcx"), messages, st.booleans()), min_size=5, max_size=40),
 )
+@pytest.mark.long
 def test_no_message_brings_a_core_down_or_changes_what_is_committed(
     core: type[Core], leads: bool, lies: list[tuple[str, Message, bool]]
 ) -> None:

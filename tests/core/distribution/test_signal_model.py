@@ -70,6 +70,7 @@ def test_across_nodes_each_step_has_the_outcome_that_the_rules_say() -> None:
         check()
 
 
+@pytest.mark.long
 def test_across_nodes_what_happens_at_once_is_explained_by_an_order_of_signals() -> None:
     with Theatre("simulation", cluster) as theatre:
 
@@ -82,6 +83,7 @@ def test_across_nodes_what_happens_at_once_is_explained_by_an_order_of_signals()
 
 
 @LOOPS
+@pytest.mark.long
 def test_across_links_that_are_lost_and_made_again_what_happens_is_explained_by_an_order_of_signals(
     loop: str,
 ) -> None:
@@ -109,6 +111,7 @@ def test_what_two_processes_on_two_nodes_send_each_other_arrives_in_the_order_se
         check()
 
 
+@pytest.mark.long
 def test_links_made_and_undone_at_both_ends_at_once_are_the_same_at_both_ends_in_the_end() -> None:
     with Theatre("asyncio", in_memory) as theatre:
         deeds = ("flip",) * 8 + ("link", "unlink", "leave")

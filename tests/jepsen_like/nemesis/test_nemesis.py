@@ -379,6 +379,7 @@ def test_a_fault_that_could_have_bitten_and_did_not_has_a_record_without_evidenc
 
 
 @pytest.mark.parametrize("seed", [2, 3, 4])
+@pytest.mark.long
 def test_heal_all_ends_whatever_is_under_way(seed: int) -> None:
     async def body(sim: Simulation) -> None:
         before = state_of_faults(sim)
@@ -467,6 +468,7 @@ def test_faults_and_the_heal_are_noted_in_the_history() -> None:
     ]
 
 
+@pytest.mark.long
 def test_the_same_plan_on_the_same_seed_does_the_same() -> None:
     def once() -> tuple[str, tuple[FaultRecord, ...]]:
         told: list[tuple[str, tuple[FaultRecord, ...]]] = []
@@ -485,6 +487,7 @@ def test_the_same_plan_on_the_same_seed_does_the_same() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.long
 def test_random_plans_bite_and_heal(seed: int) -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(sim, plan(Stream(seed, "plan"), nodes=sim.names, time_s=30.0))

@@ -1,4 +1,4 @@
-"""The sweep of `make test`: for half a minute, seed after seed, every workload keeps its promises.
+"""The sweep of `make long`: for half a minute, seed after seed, every workload keeps its promises.
 
 The seeds are always the same, from 1 on, but their number depends on the speed of the machine. A failure prints the command
 that repeats it. `make sim` runs many more.
@@ -31,6 +31,7 @@ def specs(until_s: float) -> Iterator[RunSpec]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_for_half_a_minute_no_seed_shows_a_broken_promise() -> None:
     outcomes: Counter[str] = Counter()
     until_s = RealClock().monotonic() + SWEEP_S
