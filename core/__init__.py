@@ -95,7 +95,7 @@ from .supervision.partition_supervisor import Partitions, PartitionSupervisor
 from .supervision.supervisor import ChildCounts, ChildInfo, Supervisor
 from .values.address import Address, NodeName, parse_seed
 from .values.codec import Code, Codec, canonical
-from .values.exports import Exports
+from .values.exports import Exports, Factory
 from .values.frames import Channel
 from .values.packing import pack, split, unpack
 from .values.pid import (
@@ -161,6 +161,7 @@ __all__ = [
     "Exit",
     "ExitSignal",
     "Exports",
+    "Factory",
     "File",
     "From",
     "GenEvent",

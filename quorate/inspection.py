@@ -89,12 +89,13 @@ def member(found: Member, leader: str | None) -> dict[str, Any]:
 def labels(found: Member | None) -> dict[str, Any]:
     """Describe what a node says about itself. One without a session says nothing."""
     if found is None:
-        return {"roles": [], "zone": "", "version": "", "tags": {}}
+        return {"roles": [], "zone": "", "version": "", "tags": {}, "cordoned": False}
     return {
         "roles": sorted(found.roles),
         "zone": found.zone,
         "version": found.version,
         "tags": dict(found.tags),
+        "cordoned": found.cordoned,
     }
 
 

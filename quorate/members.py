@@ -19,7 +19,8 @@ LABEL_LIMIT = 255  # characters
 class Member:
     """A node with a session. `node` is its name, with its address. `creation` identifies its start.
 
-    While it is `draining`, it gets no singletons. The other fields are the arguments of its `Node`.
+    While it is `draining`, it gets no singletons, and gives away those that it has. While it is `cordoned`, it keeps them.
+    The other fields are the arguments of its `Node`.
     """
 
     node: str
@@ -30,6 +31,7 @@ class Member:
     roles: frozenset[str] = frozenset()
     zone: str = ""
     version: str = ""
+    cordoned: bool = False
 
 
 class Members:
@@ -73,6 +75,7 @@ class Members:
             frozenset(labels.roles),
             labels.zone,
             labels.version,
+            record.cordoned,
         )
 
 

@@ -125,7 +125,7 @@ class Node(ProcessNode):
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons, 0 for none.
-    * `roles`, `zone`, `version`, `tags`: what other nodes can read about this one in `members()`: what it is for, where it
+    * `roles`, `zone`, `version`, `tags`: for placement (`docs/placement.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
@@ -477,6 +477,7 @@ class Node(ProcessNode):
         self.admin.add("whereis", self._op_whereis)
         self.admin.add("move", self._op_move)
         self.admin.add("change_singleton", self._op_change_singleton)
+        self.admin.add("cordon", self._op_cordon)
         self.admin.add("drain", self._op_drain)
         self._backups = Backups(self.runtime.clock, self._take_backup)
         self.admin.add("backup", self._backups.part)
@@ -582,6 +583,10 @@ class Node(ProcessNode):
     async def _op_change_singleton(self, args: Any) -> object:
         await self.singletons.change(*args)
         return None
+
+    async def _op_cordon(self, cordoned: Any) -> object:
+        self.singletons.cordoned = cordoned
+        return self.name
 
     async def _op_drain(self, deadline_s: Any) -> object:
         """Drain the node. The program decides when to close it. `quorate node` replaces this operation."""

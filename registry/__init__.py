@@ -2,7 +2,7 @@
 
 from .entities.only_one import only_one
 from .entities.schedule import cron, every
-from .entities.singleton import Parked, Singleton
+from .entities.singleton import Parked, Singleton, factory
 from .errors import (
     ClaimLost,
     DoesNotStart,
@@ -18,8 +18,9 @@ from .names.listing import Listed, names_page
 from .names.registration import Entry, Name
 from .names.registry import Registry
 from .records.keys import MEMBERS, encode_name
-from .records.members import Labels, decode_member
+from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
+from .routing.router import idempotent
 from .singletons.context import HostConfig
 from .singletons.service import Singletons
 
@@ -46,10 +47,13 @@ __all__ = [
     "SingletonError",
     "SingletonStatus",
     "Singletons",
+    "Where",
     "cron",
     "decode_member",
     "encode_name",
     "every",
+    "factory",
+    "idempotent",
     "names_page",
     "only_one",
 ]

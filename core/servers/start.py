@@ -12,6 +12,7 @@ from quorate.core.processes.cell import always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CALL_CONTEXT
 from quorate.core.servers.dependents import guard
+from quorate.core.values.exports import Factory
 from quorate.core.values.pid import Exit
 from quorate.core.values.text import safe_repr
 
@@ -76,7 +77,11 @@ def _discard_failed_start(cell: ServerCell, reason: object) -> None:
 
 
 def start_held(
-    kernel: Kernel, server: Callable[[], S], gate: Callable[[], bool], lasts_s: Callable[[], float] = always
+    kernel: Kernel,
+    server: Callable[..., S],
+    gate: Callable[[], bool],
+    lasts_s: Callable[[], float] = always,
+    factory: Factory | None = None,
 ) -> tuple[S, ProcessControl]:
     """Start a server that handles no message before `release`, and none while `gate()` is False.
 
@@ -84,9 +89,11 @@ def start_held(
     or less and the gate is closed, the server's handlers and everything that it has started are closed and
     cannot await anything any more.
 
-    Whatever the server starts belongs to it (`control.dependents`). Raises what its `__init__` raises.
+    Whatever the server starts belongs to it (`control.dependents`). Its `__init__` gets the arguments of `factory`.
+    Raises what that raises.
     """
-    cell = start(kernel, server, (), {}, gate, lasts_s)
+    args, kwargs = ((), {}) if factory is None else (factory.args, dict(factory.kwargs))
+    cell = start(kernel, server, args, kwargs, gate, lasts_s)
     control = cell.need_control()
     control.kept = True
     control.hold()

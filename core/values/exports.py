@@ -7,7 +7,7 @@ is never imported.
 import dataclasses
 import inspect
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from pathlib import PurePath
 from types import ModuleType
@@ -24,18 +24,29 @@ def runs_as(thing: object) -> Code | None:
     return getattr(thing, "_quorate_runs_as", None) if isinstance(thing, type) else None
 
 
+@dataclasses.dataclass(frozen=True, slots=True, eq=False)
+class Factory:
+    """A class to export, under `name` if that is given, with the arguments for the instances that the cluster starts."""
+
+    kind: type
+    args: tuple[Any, ...] = dataclasses.field(repr=False)  # they may hold secrets
+    kwargs: Mapping[str, Any] = dataclasses.field(repr=False)
+    name: str | None = None
+
+
 class Exports:
     """Exported servers, event handlers, bodies, message types and exceptions. `@exports.export` is a decorator."""
 
     def __init__(self) -> None:
         self._things: dict[str, Any] = {}
         self._names: dict[Any, str] = {}
+        self._factories: dict[type, Factory] = {}
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Export an object under a name, and return it.
 
         It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, an enum or an
-        exception type. Exporting the same object twice has no effect.
+        exception type, or a `Factory`. Exporting the same object twice has no effect.
 
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
@@ -44,6 +55,12 @@ class Exports:
 
         Raises `ConfigError` if the object cannot be exported, or if another one has the name.
         """
+        if isinstance(thing, Factory):
+            if self._factories.get(thing.kind, thing) is not thing:
+                raise ConfigError(f"{thing.kind!r:.200} is already exported with another factory")
+            self.export(thing.kind, name or thing.name, formerly=formerly)
+            self._factories[thing.kind] = thing
+            return thing
         problem = self._problem(thing)
         if problem is not None:
             raise ConfigError(f"{thing!r:.200} cannot be exported: {problem}")
@@ -57,6 +74,10 @@ class Exports:
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
         return thing
+
+    def factory_of(self, kind: type) -> Factory | None:
+        """The factory with which a class was exported, if any."""
+        return self._factories.get(kind)
 
     def name_of(self, thing: object) -> str:
         """The name under which an object is exported. Raises `ConfigError` if it is not."""
@@ -119,7 +140,12 @@ def _cannot_be_made_again(message: type) -> str | None:
 
 
 def default_name(thing: object) -> str:
-    """The module and the qualified name of an object. They do not depend on whether the module is imported or run."""
+    """The name that a class has declared, or else the module and the qualified name of an object.
+
+    They do not depend on whether the module is imported or run.
+    """
+    if isinstance(thing, type) and "_quorate_name" in vars(thing):
+        return str(vars(thing)["_quorate_name"])
     module = getattr(thing, "__module__", "")
     if module == "__main__":
         module = _name_of_main(sys.modules.get("__main__"))

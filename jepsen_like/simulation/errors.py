@@ -91,3 +91,9 @@ class NodeIsDown(SimulationError):
 
 class NodeDied(SimulationError):
     """The simulated process exited, was killed or lost power before the work was done. Its effects are unknown."""
+
+
+def described(context: dict[str, Any]) -> str:
+    """An unhandled error, from what the event loop gives its exception handler."""
+    error, message = context.get("exception"), str(context.get("message"))
+    return message if error is None or str(error) in message else f"{message}: {error!r}"

@@ -29,7 +29,7 @@ from quorate.presets import Preset
 
 from .clock import SimClock, WorldClock
 from .costs import charged
-from .errors import NodeDied, NodeIsDown, SimulationError
+from .errors import NodeDied, NodeIsDown, SimulationError, described
 from .guard import guarded
 from .hosts import Boot, EventKind, Host, Machine, SimEvent, SimNode, SimStats
 from .links import LinkState
@@ -69,7 +69,7 @@ def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | Non
                 loop.finish()
     except BaseException as error:
         for context in unhandled:
-            error.add_note(f"an earlier error was not handled: {_described(context)}")
+            error.add_note(f"an earlier error was not handled: {described(context)}")
         raise
     finally:
         if collecting:
@@ -77,14 +77,9 @@ def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | Non
         loop.close()
     if unhandled:
         raise SimulationError(
-            f"{len(unhandled)} unhandled error(s): {'; '.join(map(_described, unhandled[:10]))}"
+            f"{len(unhandled)} unhandled error(s): {'; '.join(map(described, unhandled[:10]))}"
         ) from unhandled[0].get("exception")
     return result
-
-
-def _described(context: dict[str, Any]) -> str:
-    error, message = context.get("exception"), str(context.get("message"))
-    return message if error is None or str(error) in message else f"{message}: {error!r}"
 
 
 class Simulation:
@@ -139,6 +134,7 @@ class Simulation:
             "snapshot_after_bytes": snapshot_after_bytes or SNAPSHOT_AFTER_BYTES,
             "store": store,
         }
+        self._own_settings: dict[str, dict[str, Any]] = {name: {} for name in names}
         self._order = order
         self._start = start
         self._callbacks: list[Callable[[SimEvent], object]] = []
@@ -304,6 +300,10 @@ class Simulation:
         self.network.power_off(machine.host)
         machine.disk = machine.disk.crash(self._disks, out_of_order=out_of_order, clock=self.clock)
         self._tell("crashed", name)
+
+    def configure(self, name: str, **settings: Any) -> None:
+        """Set arguments of `quorate.Node` for the later starts of one node: `sim.configure("n1", version="2", zone="b")`."""
+        self._own_settings[self._machine(name).name].update(settings)
 
     def restart(self, name: str) -> None:
         """Start the node's process, unless it runs. `await sim.up(name)` waits until the node is open."""
@@ -530,7 +530,7 @@ class Simulation:
             voters=len(founders) if self.voters_change else founders,
             cluster=founders,
             runtime=runtime,
-            **self._settings,
+            **self._settings | self._own_settings[name],
         )
 
     async def _run(self, machine: Machine, boot: Boot) -> None:

@@ -15,7 +15,7 @@ from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
 from .options import At, CookieFile, Json
-from .singletons import move, pause, remove, resume
+from .singletons import cordon, move, pause, remove, resume, uncordon
 
 app = typer.Typer(
     name="quorate",
@@ -28,7 +28,7 @@ app = typer.Typer(
 app.add_typer(jepsen_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
-for command in (backup, restore, recover, move, pause, resume, remove):
+for command in (backup, restore, recover, move, pause, resume, remove, cordon, uncordon):
     app.command()(command)
 
 

@@ -255,7 +255,8 @@ def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None
         advice = (
             "A backup has only the checkpoints of what was running"
             if of_backup
-            else "Unless they are over 1 MiB, start the nodes again, wait until these run, and send SIGTERM to all nodes at the same time"
+            else "Start the nodes again, wait until these run, and drain all nodes at the same time. States over 1 MiB remain listed, "
+            "and so may partitions whose node was once killed"
         )
         raise CommandFailed(
             f"nothing was copied, because the latest states of some singletons or partitions of entities may not be in the store: "

@@ -65,7 +65,8 @@ def _labels(row: dict[str, Any]) -> str:
 def _state(row: dict[str, Any]) -> str:
     if not row["running"]:
         return "not reached" if row["running"] is None else "not running"
-    return f"running, {row['behind']:,} entries behind" if row["behind"] else "running"
+    state = "running, cordoned" if row.get("cordoned") else "running"
+    return f"{state}, {row['behind']:,} entries behind" if row["behind"] else state
 
 
 @members_app.command()

@@ -1,4 +1,4 @@
-"""The commands that change singletons: `quorate move`, `pause`, `resume` and `remove`."""
+"""The commands that change singletons: `quorate move`, `pause`, `resume`, `remove`, `cordon` and `uncordon`."""
 
 from typing import Annotated
 
@@ -63,6 +63,18 @@ def remove(
         raise CommandFailed("nothing was removed")
     _change("remove", name, at, cookie_file)
     _say(json, {"name": name, "removed": True}, f"{name} was removed, and has stopped")
+
+
+def cordon(at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:
+    """Place no more singletons on a node, until `quorate uncordon` or its restart. It keeps those that it has."""
+    node = connect.ask(at, "cordon", True, cookie_file=cookie_file)
+    _say(json, {"node": node, "cordoned": True}, f"{node} keeps its singletons, and gets no others")
+
+
+def uncordon(at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:
+    """Let a cordoned node get singletons again."""
+    node = connect.ask(at, "cordon", False, cookie_file=cookie_file)
+    _say(json, {"node": node, "cordoned": False}, f"{node} is not cordoned")
 
 
 def _confirms(question: str) -> bool:

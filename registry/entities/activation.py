@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from quorate.core import Caller, NoProcess, Pid, Ref, Request
@@ -63,18 +63,29 @@ class Activation(HeldProcess):
         "_around",
         "_checkpoints",
         "_has_mailbox",
+        "_on_retired",
         "begun",
         "ending",
         "fence",
         "key",
+        "retired",
         "saved",
         "stopping",
         "unbegun",
         "used_at",
     )
 
-    def __init__(self, around: Surroundings, checkpoints: Checkpoints, fence: int, key: bytes) -> None:
+    def __init__(
+        self,
+        around: Surroundings,
+        checkpoints: Checkpoints,
+        fence: int,
+        key: bytes,
+        on_retired: Callable[["Activation"], None],
+    ) -> None:
         super().__init__()
+        self._on_retired = on_retired
+        self.retired = False  # it has deleted its state, and has none to hand over
         self._around = around
         self._checkpoints = checkpoints
         self.fence = fence
@@ -135,10 +146,17 @@ class Activation(HeldProcess):
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
         """See `Singleton.checkpoint`."""
-        if fence != self.fence or not self._around.gate():
+        if fence != self.fence or self.retired or not self._around.gate():
             raise ClaimLost(self.term, fence)
         data = None if state is None else self._around.encode_state(state, "checkpoint")
         await self._checkpoints.save(self.key, self.saved, data)
+
+    async def retire(self, fence: int) -> None:
+        """See `Singleton.retire`."""
+        if not self.retired:
+            await self.checkpoint(fence, None, None)
+            self.retired = True
+            self._on_retired(self)
 
     def ref(self) -> Ref[Any]:
         """The entity's own reference, which follows it."""

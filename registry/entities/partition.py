@@ -106,7 +106,7 @@ class Partition(Singleton[Left]):
             self._active[message.key] = entity
             entity.accept(message)
         else:
-            entity = Activation(self.around, self.checkpoints, self.fence, message.key)
+            entity = Activation(self.around, self.checkpoints, self.fence, message.key, self._retired)
             self._active[message.key] = entity
             entity.accept(message)
             self._start(entity)
@@ -127,10 +127,12 @@ class Partition(Singleton[Left]):
         around, last = self.around, entity.saved.state
         if entity.key in self._left:  # it was stopped, and its state was not saved
             last, entity.saved.in_doubt = self._left[entity.key][0], True
-        kernel = around.node.kernel
+        kernel, factory = around.node.kernel, around.node.exports.factory_of(around.kind)
         try:
             state = None if last is None else around.decode_state(last)
-            server, control = Context().run(start_held, kernel, around.kind, around.gate, around.lasts_s)
+            server, control = Context().run(
+                start_held, kernel, around.kind, around.gate, around.lasts_s, factory
+            )
         except (Exception, Exit, asyncio.CancelledError) as error:  # noqa: BLE001 -- whatever the user's class raises is its own failure to start
             del self._active[entity.key]
             self._not_started(entity, error)
@@ -221,12 +223,19 @@ class Partition(Singleton[Left]):
         for entity in idle:  # if they are not at rest, they are looked at again later
             self._active[entity.key] = self._active.pop(entity.key)
             entity.used_at = now
-        self.around.backlog.add(self._retire, idle)
+        self.around.backlog.add(self._stop_idle, idle)
         if self._active:
             wait_s = self._look_s(idle_s) if len(idle) < STOPPED_AT_ONCE else LEAST_LOOK_S
             self._timer = clock.call_later(wait_s, self._look)
 
-    def _retire(self, entity: Activation) -> None:
+    def _retired(self, entity: Activation) -> None:
+        """An entity has deleted its state: stop it after the message in progress. Later messages start a new one."""
+        if entity.control is not None:
+            entity.control.hold()
+        if entity.stopping is None:
+            entity.stopping = self.around.task(self._leave(entity, self.around.patience_s()))
+
+    def _stop_idle(self, entity: Activation) -> None:
         """Stop an idle entity, once its state is saved."""
         if self._open and self._active.get(entity.key) is entity and entity.rests():
             entity.stopping = self.around.task(self._save_idle(entity))
@@ -298,7 +307,7 @@ class Partition(Singleton[Left]):
             control.interrupt()
         if not await entity.hold(around.clock, lambda: hold_s, lambda: True):
             await entity.break_off(around.node, around.gate, hold_s)
-        if not entity.begun:
+        if not entity.begun or entity.retired:
             return Handed(None, b"")
         what = f"the result of hand_over of {self._name(entity)}"
         return await entity.hand_over(
@@ -442,7 +451,7 @@ class Partition(Singleton[Left]):
             await sleep(clock, SOON_S)
 
     async def _leave(self, entity: Activation, limit_s: float) -> None:
-        """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""
+        """Stop an entity, because it has retired or the partition is handed over. If its state cannot be saved, it is `left`."""
         try:
             handed = await self._state_of(entity, limit_s)
             if entity.begun:

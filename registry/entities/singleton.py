@@ -42,7 +42,7 @@ from functools import lru_cache
 from inspect import isawaitable, signature
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin, get_type_hints
 
-from quorate.core import GenServer, ProcessControl, Ref
+from quorate.core import Exports, Factory, GenServer, ProcessControl, Ref
 from quorate.registry.errors import NotASingleton
 from quorate.registry.routing.messages import MESSAGE, RECONCILE
 
@@ -77,6 +77,8 @@ class HostServices(Protocol):
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
 
+    async def retire(self, fence: int) -> None: ...
+
     def job_done(self, job: str) -> float | None: ...
 
     async def set_job_done(self, job: str, until: float) -> None: ...
@@ -87,7 +89,9 @@ class HostServices(Protocol):
 
 
 class Singleton(GenServer, Generic[State]):
-    """Base class of singletons. `__init__` takes no arguments; `name` and `fence` are set before `take_over`.
+    """Base class of singletons. `__init__` gets the arguments of its `factory`; `name` and `fence` are set before `take_over`.
+
+    The cluster knows the class by its module and name. With `class Ledger(Singleton[Books], name="ledger")`, both may change.
 
     The state is any value that `codec` can encode. `Singleton[Books]` declares its type. That type, and those
     of its fields, are exported together with the class.
@@ -101,6 +105,7 @@ class Singleton(GenServer, Generic[State]):
 
     name: object = None
     fence: int = 0
+    _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
@@ -108,8 +113,10 @@ class Singleton(GenServer, Generic[State]):
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
 
-    def __init_subclass__(cls, **kwargs: Any) -> None:
+    def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
+        if name is not None:
+            cls._quorate_name = _checked_name(name)
         methods = {
             name: method for name, method in cls._quorate_methods.items() if not hasattr(Singleton, name)
         }
@@ -167,6 +174,18 @@ class Singleton(GenServer, Generic[State]):
             )
         await keeper.checkpoint(self.fence, state, _MERGED.get())
 
+    async def retire(self) -> None:
+        """End this singleton or entity for good, and delete its state. `hand_over` is not called.
+
+        When this returns, the store has recorded it. The message in progress goes on, and its caller gets the reply. `run` is
+        cancelled soon after. Later calls to a singleton raise `NoProcess`; a later message to an entity starts a new one,
+        without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed), and `OutcomeUnknown`.
+        """
+        keeper = self._quorate_keeper
+        if keeper is None:
+            raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot retire")
+        await keeper.retire(self.fence)
+
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
 
@@ -196,15 +215,40 @@ def state_types(kind: type[Singleton[Any]]) -> list[type]:
     return list(found)
 
 
-def check_singleton(kind: object) -> type[Singleton[Any]]:
-    """Return the class if it can run as a singleton. Raises `NotASingleton` for anything else."""
+def factory(kind: type[Singleton[Any]], /, *args: Any, name: str | None = None, **kwargs: Any) -> Factory:
+    """Export a singleton class with the arguments of its `__init__`: `Node(..., exports=[factory(Scheduler, pool)])`.
+
+    The arguments stay on this node, so they may be anything, and differ from node to node. All singletons and entities of the
+    class that run here share them. `name` is that of `Node.export`. Raises `NotASingleton` if `__init__` cannot take the
+    arguments.
+    """
+    check_singleton(kind)
+    try:
+        if kind.__init__ is object.__init__ and (args or kwargs):
+            raise TypeError("it takes none")
+        signature(kind.__init__).bind(None, *args, **kwargs)
+    except TypeError as error:
+        raise NotASingleton(f"{kind.__qualname__}.__init__ cannot take these arguments: {error}") from None
+    return Factory(kind, args, kwargs, None if name is None else _checked_name(name))
+
+
+def _checked_name(name: object) -> str:
+    if not isinstance(name, str) or not name:
+        raise NotASingleton(
+            f"the name of a singleton class must be a str that is not empty, not {name!r:.100}"
+        )
+    return name
+
+
+def check_singleton(kind: object, exports: Exports | None = None) -> type[Singleton[Any]]:
+    """Return the class if it is a singleton class, and can be created if it is in `exports`. Raises `NotASingleton`."""
     if not (isinstance(kind, type) and issubclass(kind, Singleton)):
         raise NotASingleton(f"{kind!r:.200} is not a subclass of Singleton")
     needed = _needed_arguments(kind.__init__)
-    if needed:
+    if needed and exports and kind in exports.servers().values() and not exports.factory_of(kind):
         raise NotASingleton(
-            f"{kind.__qualname__}.__init__ needs {', '.join(needed)}, but a singleton is created without arguments; "
-            "take what it needs from a module or from the environment, in take_over"
+            f"{kind.__qualname__}.__init__ needs {', '.join(needed)}; export it with its arguments: "
+            f"exports=[quorate.factory({kind.__name__}, {', '.join(f'{one}=...' for one in needed)})]"
         )
     return kind
 

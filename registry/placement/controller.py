@@ -14,13 +14,14 @@ from quorate.consensus import Put, Store, StoreError, unchanged
 from quorate.core import ProcessNode, sleep
 from quorate.hashing import Key, encode
 from quorate.registry.records.directory import Directory
-from quorate.registry.records.keys import ASSIGNMENTS, WANTS
+from quorate.registry.records.keys import ASSIGNMENTS, WANTS, is_partition
 from quorate.registry.records.singleton_records import encode_assignment
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 
+from .choice import PlacementInput
 from .exclusions import Exclusions
-from .placement import MAX_MOVES, SETTLE_S, Assign, PlacementInput, Planner
+from .placement import MAX_MOVES, SETTLE_S, Assign, Planner
 
 log = logging.getLogger("quorate.registry")
 
@@ -99,8 +100,10 @@ class Controller:
             log.info("%d singletons were not assigned to nodes yet, will retry", len(failed))
         ended = self._exclusions.ended(self._clock.monotonic())
         if self._store.leads():
-            for name in (*failed, *ended):
+            for name in failed:
                 self.changed(name)
+            for name in ended:
+                self._planner.rebalance(name)
             self._run_soon()
         else:
             self._behind = True
@@ -127,6 +130,9 @@ class Controller:
                 for node, creation in excluded
                 if (m := directory.members.get(node)) and m.creation == creation
             ),
+            where=want.where,
+            apart=want.apart,
+            partition=is_partition(name),
         )
 
     def _run_soon(self) -> None:

@@ -4,18 +4,16 @@ The store is the authority. A `Planner` returns the changes that a controller sh
 the revisions from which it was planned. So any number of controllers may act on any views, however old; the
 worst result is a refused change.
 
-A singleton without a live node is assigned immediately. A running one is moved if its pin, the drain of its
-node or the ring requires another node:
+`choice.py` says where a singleton should run; this module says when. A singleton without a live node is assigned
+immediately. Running ones move a few at a time:
 
 * For each pair of nodes, at most `max_moves` singletons move from one to the other at a time, or one in 500 of
   all singletons if that is more. A move that takes longer than `patience_s` continues but no longer counts, so a singleton that
   cannot move does not delay the others.
-* A singleton is not placed on a node on which it did not start, unless it started on none.
-* Drains and pins come before the ring, which waits until no node has joined or left for `settle_s`.
+* Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
-considers all of them, a slice at a time. `tests/registry/placement/placement_model.py` has the same rules as
-one function over the complete state.
+counts all of them and then considers all of them, a slice at a time.
 """
 
 from collections import Counter
@@ -23,44 +21,16 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 
 from quorate.core import record
-from quorate.hashing import Key, Ring
 from quorate.registry.records.members import Member
+
+from .choice import Choice, Pair, PlacementInput
 
 MAX_MOVES = 8
 SETTLE_S = 5.0  # so that a cluster in trouble recovers first
 ONE_IN = 500  # of all singletons may move between two nodes at a time, if that is more than `max_moves`
 PATIENCE_S = 3.0
 SLICE = 500  # singletons considered in one go: a few milliseconds
-
-Pair = tuple[str, str]
-"""The node that a singleton leaves, and the one that it moves to."""
-
-
-@record(frozen=True, slots=True)
-class PlacementInput:
-    """A singleton, and everything that the store says about it.
-
-    `key` is what the ring hashes. `assigned` is the node that it has been assigned to since
-    `assigned_revision` (0: never), and `owner` the live node that owns it now. `excluded` are nodes on which
-    it did not start (`exclusions.py`), the one to try again first at the front.
-    """
-
-    name: bytes
-    key: Key
-    kind: str
-    pin: str | None = None
-    want_revision: int = 0
-    assigned: str | None = None
-    assigned_revision: int = 0
-    owner: str | None = None
-    excluded: tuple[str, ...] = ()
-
-    @property
-    def on_its_way(self) -> Pair | None:
-        """The move that is in progress, if any."""
-        if self.owner is None or self.assigned is None or self.owner == self.assigned:
-            return None
-        return self.owner, self.assigned
+SLICE_NODES = 20  # with more nodes than this, a slice is smaller, because a choice may compare all nodes
 
 
 @record(frozen=True, slots=True)
@@ -71,46 +41,6 @@ class Assign:
     node: str
     want_revision: int
     assigned_revision: int
-
-
-class Rings:
-    """Where the ring places each class. Classes that can run on the same nodes share one ring.
-
-    `before` has the rings over the previous members, from which new ones are made quickly.
-    """
-
-    def __init__(self, members: Mapping[str, Member], before: "Rings | None" = None) -> None:
-        self._members = members
-        self._by_kind: dict[str, Ring] = {}
-        self._rings: dict[frozenset[str], Ring] = {}
-        self._before: dict[str, Ring] = {**before._before, **before._by_kind} if before is not None else {}
-
-    def goal(self, wanted: PlacementInput) -> tuple[str | None, bool]:
-        """The node where a singleton should run (None: there is none), and whether its pin determined that."""
-        pinned = self._members.get(wanted.pin) if wanted.pin is not None else None
-        if pinned is not None and pinned.takes(wanted.kind) and pinned.node not in wanted.excluded:
-            return pinned.node, True
-        ring = self._ring(wanted.kind)
-        if not wanted.excluded:
-            return ring.owner(wanted.key), False
-        able = ring.owners(wanted.key, len(wanted.excluded) + 1)
-        for node in able:
-            if node not in wanted.excluded:
-                return node, False
-        return next((node for node in wanted.excluded if node in able), None), False
-
-    def _ring(self, kind: str) -> Ring:
-        ring = self._by_kind.get(kind)
-        if ring is None:
-            able = {name: member.weight for name, member in self._members.items() if member.takes(kind)}
-            ring = self._rings.get(frozenset(able))
-            if ring is None:
-                ring = self._rings[frozenset(able)] = self._before.get(kind, _EMPTY).with_nodes(able)
-            self._by_kind[kind] = ring
-        return ring
-
-
-_EMPTY = Ring(())
 
 
 class Planner:
@@ -131,69 +61,116 @@ class Planner:
         self._settle_s = settle_s
         self._patience_s = patience_s
         self._members: Mapping[str, Member] = {}
-        self._rings = Rings({})
+        self._choice = Choice({})
+        self._slice = SLICE
         self._quiet_at = 0.0
         self._due: dict[bytes, None] = {}  # singletons to consider
         self._rest: list[bytes] = []  # those to consider because the members have changed
+        self._uncounted: list[bytes] = []  # those that `_choice` does not know yet
+        self._regrouped: dict[
+            str, float
+        ] = {}  # when to consider groups of siblings again; the first one first
         self._moves: dict[bytes, Pair] = {}  # moves in progress
         self._counted: dict[bytes, float] = {}  # moves that count, and since when; the oldest first
         self._counts: Counter[Pair] = Counter()
-        # Moves that wait, by urgency: first those for drains and pins, then those for the ring.
-        self._waiting: tuple[dict[Pair, dict[bytes, Assign]], ...] = ({}, {})
+        # Moves that wait, by urgency: first those for drains and pins, then those for balance.
+        self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {})
         self._queued: dict[bytes, tuple[int, Pair]] = {}  # where in `_waiting` a singleton is
         self._open: dict[Pair, None] = {}  # pairs that may have room for a waiting move
+        self._admits = False  # whether `_admit` has changed the queues, so that it may find more
 
     def members_changed(self, members: Mapping[str, Member], names: Iterable[bytes], now: float) -> None:
         """A node joined or left, or its member record changed: consider all singletons again."""
         self._members = dict(members)
-        self._rings = Rings(self._members, self._rings)
+        self._choice = Choice(self._members, self._choice)
+        self._slice = max(1, SLICE * SLICE_NODES // max(len(members), SLICE_NODES))
         self._quiet_at = now + self._settle_s
         names = list(names)
         if self._max_moves:
             self._move_limit = max(self._max_moves, len(names) // ONE_IN)
+        self._uncounted = names
         self._rest = [*self._queued, *self._moves, *names]  # some may not be wanted any more
 
     def changed(self, name: bytes) -> None:
         """The spec, the assignment or the owner of a singleton has changed, or an assignment was not written."""
         self._due[name] = None
 
+    def rebalance(self, name: bytes) -> None:
+        """Consider a singleton as if the members had changed, because it may run on more nodes now."""
+        self._rest.append(name)
+
     def next(self, now: float) -> list[Assign]:
         """Consider the next slice, and return what to assign now."""
         self._forget_slow_moves(now)
-        names = list(islice(self._due, SLICE))
-        for name in names:
+        if self._uncounted:
+            self._count_slice()
+            return []
+        self._recall_siblings(now)
+        due = list(islice(self._due, self._slice))
+        for name in due:
             del self._due[name]
-        if self._rest:
-            cut = max(0, len(self._rest) - SLICE + len(names))
-            names = list(dict.fromkeys([*names, *self._rest[cut:]]))
-            del self._rest[cut:]
-        found = [assign for name in names if (assign := self._consider(name, now))]
+        cut = max(0, len(self._rest) - self._slice + len(due))
+        rebalance = {name: name in self._queued for name in due} | dict.fromkeys(self._rest[cut:], True)
+        del self._rest[cut:]
+        found: list[Assign] = []
+        for name, fully in rebalance.items():
+            if (assign := self._consider(name, now, rebalance=fully)) is not None:
+                found.append(assign)
         # Until all have been considered, the waiting moves may be based on the previous members.
         return found if self._rest else found + self._admit(now)
 
     def looked_at_all(self) -> bool:
         """Whether nothing is left to consider for now."""
-        return not self._due and not self._rest
+        return not (self._due or self._rest or self._uncounted or self._admits)
 
-    def _consider(self, name: bytes, now: float) -> Assign | None:
+    def _count_slice(self) -> None:
+        """Count where some singletons are. Those without a live node will be considered first."""
+        for name in self._uncounted[-SLICE:]:
+            if (wanted := self._look(name)) is not None:
+                self._choice.count(wanted, wanted.assigned)
+                if wanted.assigned not in self._members:
+                    self._due[name] = None
+        del self._uncounted[-SLICE:]
+
+    def _consider(
+        self, name: bytes, now: float, *, rebalance: bool, room: Pair | None = None
+    ) -> Assign | None:
         """Consider one singleton. Returns its assignment, or None if it waits for its turn to move, or stays
-        where it is.
+        where it is. `room` is a move whose turn it is.
         """
         self._unqueue(name)
-        wanted = self._look(name)
+        wanted, choice = self._look(name), self._choice
         self._count(name, wanted.on_its_way if wanted is not None else None, now)
-        goal, pinned = self._rings.goal(wanted) if wanted is not None else (None, False)
+        self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
+        goal = None if wanted is None else choice.goal(wanted, rebalance=rebalance)
         if wanted is None or goal is None or goal == wanted.assigned:
             return None
-        assign = Assign(name, goal, wanted.want_revision, wanted.assigned_revision)
+        may_stay = choice.may_stay(wanted)
         holder = self._members.get(wanted.assigned or "")
-        if holder is None:
-            return assign
-        fit = holder.takes(wanted.kind) and holder.node not in wanted.excluded
-        if not fit and wanted.owner != wanted.assigned:
-            return assign  # it does not run there, and cannot
-        self._queue(name, 0 if pinned or not fit else 1, (wanted.owner or holder.node, goal), assign)
-        return None
+        if holder is not None and (may_stay or wanted.owner == holder.node):
+            pair = wanted.owner or holder.node, goal
+            urgent = goal == wanted.pin or not may_stay
+            if pair != room or not (urgent or now >= self._quiet_at):
+                self._queue(name, 0 if urgent else 1, pair)
+                return None
+            self._count(name, pair, now)
+        self._regroup(choice.count(wanted, goal), now)
+        return Assign(name, goal, wanted.want_revision, wanted.assigned_revision)
+
+    # Siblings
+
+    def _regroup(self, groups: list[str], now: float) -> None:
+        """Some siblings have come, gone or moved. When that is over, there may be better nodes for the others."""
+        for apart in groups:
+            self._regrouped.pop(apart, None)
+            self._regrouped[apart] = now + self._settle_s
+
+    def _recall_siblings(self, now: float) -> None:
+        for apart, at in list(islice(self._regrouped.items(), SLICE)):
+            if now < at:
+                return
+            del self._regrouped[apart]
+            self._rest += self._choice.siblings(apart)
 
     # Moves in progress
 
@@ -224,8 +201,8 @@ class Planner:
 
     # Moves that wait
 
-    def _queue(self, name: bytes, urgency: int, pair: Pair, assign: Assign) -> None:
-        self._waiting[urgency].setdefault(pair, {})[name] = assign
+    def _queue(self, name: bytes, urgency: int, pair: Pair) -> None:
+        self._waiting[urgency].setdefault(pair, {})[name] = None
         self._queued[name] = urgency, pair
         self._open[pair] = None
 
@@ -238,16 +215,21 @@ class Planner:
                 del self._waiting[urgency][pair]
 
     def _admit(self, now: float) -> list[Assign]:
-        """Return the waiting moves that can begin now."""
+        """Return the waiting moves that can begin now. Each is considered again, because earlier ones change the loads."""
         found: list[Assign] = []
-        quiet = now >= self._quiet_at
+        quiet, left = now >= self._quiet_at, self._slice
+        queues = self._waiting if quiet else self._waiting[:1]
+        self._admits = False
         for pair in list(self._open):
+            for waiting in queues:
+                while self._counts[pair] < self._move_limit and pair in waiting:
+                    self._admits = True
+                    if not left:
+                        return found
+                    left -= 1
+                    name = next(reversed(waiting[pair]))  # finding the first would take longer each time
+                    if (assign := self._consider(name, now, rebalance=True, room=pair)) is not None:
+                        found.append(assign)
             if quiet or pair not in self._waiting[1]:
                 del self._open[pair]
-            for waiting in self._waiting if quiet else self._waiting[:1]:
-                while self._counts[pair] < self._move_limit and pair in waiting:
-                    name = next(reversed(waiting[pair]))  # finding the first would take longer each time
-                    found.append(waiting[pair][name])
-                    self._unqueue(name)
-                    self._count(name, pair, now)
         return found

@@ -126,12 +126,31 @@ class Directory:
         return name in self.wants or self._store.peek(WANTS + name).value is not None
 
     def place(self, name: bytes) -> tuple[Target | None, int]:
-        """Where a singleton is assigned, with the host there if that node is alive; and since which revision."""
+        """Where a singleton is assigned, with the host there if that node is alive and may run it; and since which revision."""
         node, revision = self.places.get(name, (None, 0))
         if node is None:
             return None, revision
-        member = self.members.get(node)
-        return Target(node, member.host if member is not None else None), revision
+        member, want = self.members.get(node), self.wants.get(name)
+        # The node may have started again with other labels, or the conditions may have changed.
+        if member is None or (want is not None and not want.where.admits(member.labels)):
+            return Target(node), revision
+        return Target(node, member.host), revision
+
+    def why_nowhere(self, name: bytes) -> str | None:
+        """Why no node can start a singleton that has no owner, as far as its spec and the members tell."""
+        want = self.wants.get(name)
+        if want is None or name in self.owners:
+            return None
+        able = [member for member in self.members.values() if want.kind in member.exports]
+        if not able:
+            return None
+        able = [member for member in able if want.where.admits(member.labels)]
+        if not able:
+            return f"no node that exports {want.kind} meets {want.where}"
+        assigned = self.places.get(name, (None, 0))[0]
+        if all(member.cordoned and member.node != assigned for member in able):
+            return f"all nodes for {want.kind} are cordoned"
+        return None
 
     def _each(self, take: Callable[[bytes, KeyValue | None, int], None], events: Sequence[Event]) -> None:
         self._backlog.add(lambda event: take(event.key, event.now, event.revision), events)
@@ -150,12 +169,14 @@ class Directory:
 
     def _want(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(WANTS) :]
-        known = name in self.wants
+        before = self.wants.get(name)
         _set(self.wants, name, self._read(decode_spec, item))
         if is_partition(name):
-            self.partitions += (name in self.wants) - known
+            self.partitions += (name in self.wants) - (before is not None)
         if self._listener is not None:
             self._listener.want_changed(name)
+            if before is not None and before.where != self.wants.get(name, before).where:
+                self._listener.place_changed(name)
 
     def _place(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(ASSIGNMENTS) :]

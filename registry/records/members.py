@@ -3,10 +3,11 @@
 A node writes only its own record, in its session. When the session ends, the record disappears with it.
 """
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
 from quorate.consensus import KeyValue
-from quorate.core import Codec, DecodeError, Pid
+from quorate.core import Codec, ConfigError, DecodeError, Pid
 from quorate.hashing import WEIGHT_LIMIT
 
 from .keys import MEMBERS
@@ -25,11 +26,61 @@ class Labels:
 NO_LABELS = Labels()
 
 
+@dataclass(frozen=True, slots=True, init=False)
+class Where:
+    """The nodes on which a singleton may run: those with all of `roles` and `tags`, in one of `zones` if there are any.
+
+        Where(roles=["worker"], zones=["eu-1a", "eu-1b"], tags={"gpu": "yes"})
+
+    They are compared with the arguments of each `Node`. Raises `ConfigError`.
+    """
+
+    roles: tuple[str, ...]
+    zones: tuple[str, ...]
+    tags: tuple[tuple[str, str], ...]
+
+    def __init__(
+        self,
+        *,
+        roles: Collection[str] = (),
+        zones: Collection[str] = (),
+        tags: Mapping[str, str] | None = None,
+    ) -> None:
+        for field, texts in (("roles", roles), ("zones", zones)):
+            if isinstance(texts, str) or not isinstance(texts, Collection) or not _are_texts(texts):
+                raise ConfigError(f"{field} must be a list of str, not {texts!r:.200}")
+            object.__setattr__(self, field, tuple(sorted(set(texts))))
+        tags = {} if tags is None else tags
+        if not isinstance(tags, Mapping) or not _are_texts([*tags, *tags.values()]):
+            raise ConfigError(f"tags must be a dict of str, not {tags!r:.200}")
+        object.__setattr__(self, "tags", tuple(sorted(tags.items())))
+
+    def admits(self, labels: Labels) -> bool:
+        """Whether a node with these labels meets the conditions."""
+        return (
+            all(role in labels.roles for role in self.roles)
+            and all(tag in labels.tags for tag in self.tags)
+            and (not self.zones or labels.zone in self.zones)
+        )
+
+    def __repr__(self) -> str:
+        parts = {"roles": list(self.roles), "zones": list(self.zones), "tags": dict(self.tags)}
+        return f"Where({', '.join(f'{field}={value}' for field, value in parts.items() if value)})"
+
+
+def _are_texts(values: Collection[object]) -> bool:
+    return all(isinstance(value, str) for value in values)
+
+
+ANYWHERE = Where()
+
+
 @dataclass(frozen=True, slots=True)
 class Member:
     """A node whose session is alive. `host` is its process that runs singletons, `exports` the classes it can run.
 
-    A node with a weight of 0, or one that is draining, gets no singletons.
+    A node with a weight of 0, or one that is draining, gets no singletons. One that is cordoned keeps those that it has. One
+    that is `stopping` drains until it exits.
 
     `nothing_before`: the node has no state of any ownership that began before this revision, because it has
     started again or lost its session since, and nothing is parked there any more. 0 says nothing.
@@ -48,6 +99,8 @@ class Member:
     nothing_before: int = 0
     labels: Labels = NO_LABELS
     since: int = 0
+    cordoned: bool = False
+    stopping: bool = False
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -55,9 +108,13 @@ class Member:
             other, nothing_before=self.nothing_before, since=self.since, labels=self.labels
         )
 
-    def takes(self, kind: str) -> bool:
-        """Whether a singleton of the class exported as `kind` may be placed on this node."""
-        return not self.draining and self.weight > 0 and kind in self.exports
+    def suits(self, kind: str, where: Where = ANYWHERE) -> bool:
+        """Whether a singleton of the class exported as `kind`, with these conditions, can run on this node."""
+        return self.weight > 0 and kind in self.exports and where.admits(self.labels)
+
+    def takes(self, kind: str, where: Where = ANYWHERE) -> bool:
+        """Whether such a singleton may be placed on this node now."""
+        return not self.draining and not self.cordoned and self.suits(kind, where)
 
 
 def member_key(node: str) -> bytes:
@@ -69,8 +126,8 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     weight = float(member.weight)
     labels = member.labels
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
-    if labels.roles or labels.zone or labels.version:
-        later += [list(labels.roles), labels.zone, labels.version]
+    if labels.roles or labels.zone or labels.version or member.cordoned or member.stopping:
+        later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -98,7 +155,19 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                     labels = Labels(tuple(map(str, roles)), zone, version, pairs)
                 case _:
                     labels = Labels(tags=pairs)
+            cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             return Member(
-                node, creation, host, weight, draining, kinds, item.session, nothing_before, labels, since
+                node,
+                creation,
+                host,
+                weight,
+                draining,
+                kinds,
+                item.session,
+                nothing_before,
+                labels,
+                since,
+                cordoned,
+                stopping,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -9,9 +9,10 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
-from quorate.core import Codec, DecodeError, Pid, TooLarge, record
+from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
 
-from .keys import CHECKPOINTS, HISTORIES, decode_name
+from .keys import CHECKPOINTS, HISTORIES, decode_name, is_partition
+from .members import ANYWHERE, Where
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
@@ -58,13 +59,18 @@ class Target:
 
 @record(frozen=True, slots=True)
 class SingletonSpec:
-    """A singleton that should run, unless it is paused: the exported name of its class, its name, and the node it is pinned to."""
+    """A singleton that should run, unless it is paused: the exported name of its class, its name, and the node it is pinned to.
+
+    It runs on the nodes of `where`, away from other singletons with the same `apart`.
+    """
 
     kind: str
     key: object
     pin: str | None = None
     revision: int = 0
     paused: bool = False
+    where: Where = ANYWHERE
+    apart: str | None = None
 
 
 @record(frozen=True, slots=True)
@@ -146,14 +152,24 @@ class StartFailure:
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
-    return codec.encode([want.kind, want.key, want.pin, want.paused])
+    fields: list[object] = [want.kind, want.key, want.pin, want.paused]
+    if want.where != ANYWHERE or want.apart is not None:
+        fields += [want.apart, list(want.where.roles), list(want.where.zones), dict(want.where.tags)]
+    return codec.encode(fields)
 
 
 def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
     """Raises `DecodeError`."""
     match codec.decode(item.value):
         case [str(kind), key, (str() | None) as pin, *more]:
-            return SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
+            want = SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
+            match more[1:]:
+                case [(str() | None) as apart, list(roles), list(zones), dict(tags), *_]:
+                    try:
+                        return replace(want, apart=apart, where=Where(roles=roles, zones=zones, tags=tags))
+                    except ConfigError:
+                        raise _bad(item) from None
+            return want
     raise _bad(item)
 
 
@@ -255,7 +271,8 @@ def _bad(item: KeyValue) -> DecodeError:
 def states_on_nodes(items: Sequence[KeyValue], *, latest: bool) -> dict[str, list[object]]:
     """By node: the singletons and partitions that may have left a state there, according to these histories and checkpoints.
 
-    With `latest`, only states that no later checkpoint has replaced count; otherwise, only the others. Raises `DecodeError`.
+    With `latest`, only states that no later checkpoint has replaced count; otherwise, only the others. The checkpoint
+    of a partition replaces none, because its entities have their own. Raises `DecodeError`.
     """
     codec = Codec()
     saved_by = {
@@ -268,7 +285,8 @@ def states_on_nodes(items: Sequence[KeyValue], *, latest: bool) -> dict[str, lis
         if item.key.startswith(HISTORIES):
             name = item.key.removeprefix(HISTORIES)
             missing = decode_history(codec, item).ended(0).missing
-            nodes = {one.node for one in missing if (one.fence >= saved_by.get(name, 0)) == latest}
+            saved = 0 if is_partition(name) else saved_by.get(name, 0)
+            nodes = {one.node for one in missing if (one.fence >= saved) == latest}
             for node in sorted(nodes):
                 found.setdefault(node, []).append(decode_name(name))
     return found

@@ -10,10 +10,14 @@ owner is still working on it.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
+from inspect import isfunction
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.core import (
+    Busy,
+    CallCycle,
+    CalleeExited,
     CallError,
     Code,
     DecodeError,
@@ -21,6 +25,7 @@ from quorate.core import (
     GenServer,
     NodeDown,
     NoProcess,
+    NotCallable,
     Pid,
     ProcessNode,
     Ref,
@@ -51,6 +56,22 @@ UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or 
 AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover, thousands may be unsettled
 CLOSED_AT_ONCE = 100  # proxies stopped in one turn of the loop
 GONE_AFTER_S = 0.3  # how long a host whose session has ended may take to return unhandled messages
+REPEATS = 5  # of an idempotent call: it may be the call itself that ends one owner after the other
+_NOT_HANDLED = (NoProcess, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def idempotent(method: F) -> F:
+    """Mark a method of a singleton or an entity that does no harm if it runs twice.
+
+    If the owner dies, moves or cannot be reached during a call, the call is made again instead of raising `NodeDown` or
+    `CalleeExited`: up to five times, and within its timeout. Raises `TypeError` for anything but a function.
+    """
+    if not isfunction(method):
+        raise TypeError(f"@idempotent is for methods, not {method!r:.100}")
+    method.__dict__["_quorate_idempotent"] = True
+    return method
 
 
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
@@ -64,6 +85,35 @@ class SingletonRef(Ref[S_co]):
     def __init__(self, proxy: Ref[S_co], name: bytes) -> None:
         super().__init__(proxy._kernel, proxy.pid, proxy._timeout_s)
         self.name = name
+
+    if not TYPE_CHECKING:  # the signatures are those of `Ref`
+        _call = Ref.call
+
+        def call(self, method, /, *args, **kwargs):
+            """See `Ref.call` and `idempotent`."""
+            if getattr(method, "_quorate_idempotent", False):
+                return self._repeat(lambda ref: ref._call(method, *args, **kwargs))
+            return self._call(method, *args, **kwargs)
+
+    async def _repeat(self, call: Callable[["SingletonRef[S_co]"], Coroutine[Any, Any, Any]]) -> Any:
+        """Make a call, and repeat it while its outcome is unknown because of its owner."""
+        clock, limit_s, ref = self._kernel.clock, self._timeout_s, self
+        began, unknown = clock.monotonic(), None
+        for _ in range(1 + REPEATS):
+            try:
+                return await call(ref)
+            except (NodeDown, CalleeExited) as error:
+                unknown = error
+            except _NOT_HANDLED as error:
+                if unknown is None:
+                    raise
+                raise unknown from error  # an earlier attempt may have had an effect
+            if limit_s is not None:
+                if (left_s := began + limit_s - clock.monotonic()) <= 0:
+                    break
+                ref = self.within(left_s)
+        assert unknown is not None
+        raise unknown
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":
         """See `Ref.within`."""
@@ -84,7 +134,7 @@ class EntityRef(SingletonRef[S_co]):
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
 
-        async def call(self, method, /, *args, **kwargs):
+        async def _call(self, method, /, *args, **kwargs):
             """See `Ref.call`."""
             content = (self.key, method_name(method), args, kwargs)
             return await self._kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s)
@@ -176,6 +226,8 @@ class SingletonProxy:
             reason = f" (there is no link with its owner {owner.host.node})"
         elif want is not None and want.paused:
             reason = ", which is paused,"
+        elif (why := directory.why_nowhere(self.name)) is not None:
+            reason = f" ({why})"
         return reason
 
     # Runs in the sender's stack

@@ -16,10 +16,12 @@ import asyncio
 import heapq
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 
+from quorate.consensus import Put, StoreError, unchanged
 from quorate.core import DecodeError, NoProcess, Pid, Request, timeout
 from quorate.registry.entities.singleton import Parked, Singleton
-from quorate.registry.records.keys import HISTORIES, decode_name
+from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -28,6 +30,7 @@ from quorate.registry.records.singleton_records import (
     Missing,
     decode_checkpoint,
     decode_history,
+    encode_assignment,
 )
 from quorate.registry.routing.messages import (
     RECONCILE,
@@ -52,6 +55,7 @@ FIRST_DELAY_S, MAX_DELAY_S = 1.0, 60.0
 LINK_S = 1.0  # for a link that has to be made first, before the end of its session proves that a node is dead
 MAX_WAIT_S = 1.0  # between two requests for a state. The link may be lost meanwhile
 REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because `reconcile` raises
+FETCHES_LIMIT = 5  # how often a node asks for a singleton whose state it cannot send
 OVERLAP = "both this state and that of the owner contain an earlier one, and it is not known what they have in common"
 AT_ONCE = 25  # names checked in one turn of the loop
 UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
@@ -298,6 +302,7 @@ class Offers:
         self._asked: dict[bytes, ParkedStateRequest] = {}
         # By (name, fence): the number of refusals, and the earliest time for the next offer.
         self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
+        self._fetches: dict[bytes, int] = {}  # see `_fetch`
 
     def changed(self, name: bytes) -> None:
         """A singleton has stopped here because the session was lost, or it has another owner."""
@@ -407,14 +412,37 @@ class Offers:
                 if own is None or own.fence <= parked.fence or now < not_before:
                     continue
                 if parked.fence not in held:  # otherwise a later state here contains it
-                    self._offer(own.host, parked)
+                    if not self._offer(own.host, parked):
+                        self._fetch(name)
                     if host.transport.reachable(own.host):
                         self._under_way[name] = now, self._history_revision(name)
         if removed:
             host.transport.task(host.parking.written())
         if host.parking.get(name, host.given.get(name, 0)) is None:
             host.given.pop(name, None)
+        if not remains:
+            self._fetches.pop(name, None)
         return remains
+
+    def _fetch(self, name: bytes) -> None:
+        """Assign a singleton to this node, if it may run here, because its state is too large to go to the singleton."""
+        host, me = self._host, self._host.node.name
+        want, member = host.directory.wants.get(name), host.directory.members.get(me)
+        node, revision = host.directory.places.get(name, (me, 0))
+        fetches = self._fetches.get(name, 0)
+        if want is None or member is None or node == me or fetches >= FETCHES_LIMIT:
+            return
+
+        async def assign() -> None:
+            key = ASSIGNMENTS + name
+            with suppress(StoreError):  # the state is offered again
+                await host.store.txn(
+                    [unchanged(key, revision)], [Put(key, encode_assignment(host.codec, me))]
+                )
+
+        if member.takes(want.kind, want.where) and want.pin in (None, me):
+            self._fetches[name] = fetches + 1
+            host.transport.task(assign())
 
     def _offer(self, to: Pid, parked: ParkedState) -> bool:
         """Send a state, unless it has to wait. Returns False if it is too large for any other node."""

@@ -34,6 +34,7 @@ from quorate.registry.records.keys import (
     HISTORIES,
     JOBS,
     OWNERS,
+    WANTS,
     decode_name,
 )
 from quorate.registry.records.parking import ParkedState
@@ -126,6 +127,10 @@ class OwnerStore:
         then = [self._put_own(self._me, session), self._put_begun(self._me, ended)]
         result = await self._groups.txn(session, guard, then, [Get(OWNERS + self._name)], timeout_s=ACQUIRE_S)
         return self._read(result.results[0]), result.revision
+
+    async def remove(self, fence: int) -> bool:
+        """Remove the singleton, if this ownership has not ended. Returns whether it is removed."""
+        return (await self._store.txn([self._owned(fence)], [Delete(WANTS + self._name)])).succeeded
 
     async def release(
         self, fence: int, session: int, *, parked: ParkedState | None, failure: StartFailure | None

@@ -67,7 +67,8 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
         )
     gate, lasts_s = runner.gate(instance), partial(host.store.session.lasts_s, instance.own.session)
     runs = Partition if isinstance(runner.term, PartitionName) else kind
-    server, control = contextvars.Context().run(start_held, host.node.kernel, runs, gate, lasts_s)
+    factory = host.node.exports.factory_of(runs)
+    server, control = contextvars.Context().run(start_held, host.node.kernel, runs, gate, lasts_s, factory)
     instance.server, instance.control = server, control
     server.name, server.fence, server._quorate_keeper = runner.term, instance.fence, runner
     if isinstance(server, Partition):

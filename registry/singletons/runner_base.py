@@ -30,6 +30,7 @@ from .ownership_machine import Ownership
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
+LOOK_S = 0.01  # how often to look whether this node has seen its own write
 MOVED = "handed_over"  # the exit reason of a process whose singleton runs elsewhere now
 
 
@@ -231,6 +232,17 @@ class RunnerBase:
                 log.info("cannot record the job %s of the singleton %r yet: %s", job, self.term, error)
                 await sleep(self.host.clock, RETRY_S)
         raise ClaimLost(self.term, self.machine.fence)
+
+    async def retire(self, fence: int) -> None:
+        """See `Singleton.retire`. Returns when this node has begun to stop the process."""
+        instance = self.instance
+        if instance is None or instance.fence != fence or not self.gate(instance)():
+            raise ClaimLost(self.term, fence)
+        if not await self.records.remove(fence):
+            raise ClaimLost(self.term, fence)
+        while self.machine.wanted and self.is_current(instance):
+            await sleep(self.host.clock, LOOK_S)
+        await asyncio.sleep(0)  # so that the mailbox is held before the next message
 
     async def checkpoint(self, fence: int, state: object, merged: int | None = None) -> None:
         """See `Singleton.checkpoint`. If `reconcile` calls this, `merged` is the fence of the state that it merges."""

@@ -8,38 +8,45 @@
     await singletons.stop()
 
 This shell connects the parts: `directory` (what the store says), `controller` (which node gets what), `host`
-(what runs here) and `router` (where messages go), all inside one `transport`. It is the authority over this
-node's member record.
+(what runs here), `router` (where messages go) and `member_record` (what this node offers), all inside one `transport`.
 """
 
 import asyncio
 import logging
+from dataclasses import replace
 from heapq import nsmallest
 from typing import Any, TypeVar
 
 from quorate.consensus import (
-    Put,
-    SessionLost,
     Store,
     StoreError,
 )
-from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
+from quorate.core import ConfigError, DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
 from quorate.registry.entities.pacer import while_falling
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.placement.controller import Controller
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
+from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     PartitionName,
     decode_name,
     encode_name,
+    encode_prefix,
     entity_key,
     is_partition,
     partition_of,
 )
-from quorate.registry.records.members import NO_LABELS, Labels, Member, encode_member, member_key
+from quorate.registry.records.members import (
+    ANYWHERE,
+    NO_LABELS,
+    Labels,
+    Member,
+    Where,
+    member_key,
+)
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus
@@ -50,8 +57,8 @@ from quorate.registry.routing.transport import SingletonTransport
 
 from .context import HostConfig
 from .host import Host
+from .member_record import MemberRecord
 from .shutdown import report_unsaved, save_parked, stay_for_others
-from .wants import Wants
 
 log = logging.getLogger("quorate.registry")
 
@@ -60,7 +67,6 @@ TICK_S = 0.5
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
 STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
 RETRY_S = 0.2
-CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member again although it still stops singletons
 
 
 class Singletons:
@@ -84,11 +90,6 @@ class Singletons:
         self._store = store
         self._clock = node.runtime.clock
         self._codec = node.kernel.codec
-        self._weight = weight
-        self._labels = labels
-        self._listed = listed  # whether this node is in the table of members
-        self._draining = draining
-        self._drained = False  # until the node restarts
         self._transport = SingletonTransport(node, self)
         self._directory = Directory(store, self._codec, self._clock)
         self._parking = Parking(disk)
@@ -105,6 +106,7 @@ class Singletons:
             self._router.ref,
             self._router.entity,
         )
+        self._record = MemberRecord(self._host, weight, labels, listed=listed, draining=draining)
         self._controller = Controller(
             node,
             store,
@@ -116,11 +118,6 @@ class Singletons:
         )
         self._session_watch = store.session.subscribe(self._session_changed)
         self._leader_watch = store.subscribe_leader(lambda leader: self._controller.members_changed())
-        self._written: tuple[int, Member] | None = None
-        self._first_session = 0
-        self._nothing_before = 0  # see `Member`
-        self._writing = False
-        self._clears_up_until = float("-inf")  # see `_clears_up`
         self._tick_timer: Timer | None = None
         self._due = self._clock.monotonic()  # when the next tick is due
         self._stood_s = 0.0  # how late the last one was
@@ -138,7 +135,7 @@ class Singletons:
         """
         for kind in self._node.exports.servers().values():
             if issubclass(kind, Singleton):
-                check_singleton(kind)
+                check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
         self._transport.submit(self._directory.open)
@@ -179,13 +176,39 @@ class Singletons:
         `NotASingleton`, `SingletonConflict` (the name is used for another class), `NameTaken` (a registered
         process has the name), `NoQuorum`, `OutcomeUnknown`.
         """
+        return await self._get(name, {} if pin is None else {"pin": pin}, timeout_s)
+
+    async def ensure(
+        self,
+        name: Name[S],
+        *,
+        where: Where = ANYWHERE,
+        apart: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Ref[S]:
+        """Like `get`, and set where the singleton may run. If it has other settings, these replace them, and it may move.
+
+        It runs only on nodes that meet `where`. Singletons with the same `apart` are spread evenly over nodes and zones.
+        Also raises `ConfigError`.
+        """
+        if not isinstance(where, Where):
+            raise ConfigError(f'where must be a Where, such as Where(roles=["worker"]), not {where!r:.200}')
+        if not isinstance(apart, str | None):
+            raise ConfigError(f"apart must be a str that the siblings have in common, not {apart!r:.200}")
+        return await self._get(name, {"where": where, "apart": apart}, timeout_s)
+
+    async def _get(self, name: Name[S], settings: dict[str, Any], timeout_s: float | None) -> Ref[S]:
         if not isinstance(name, Name):
             raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
-        kind, key = check_singleton(name.kind), encode_name(name.key)
+        kind, key = check_singleton(name.kind, self._node.exports), encode_name(name.key)
         known = self._directory.wants.get(key) if self._directory.current else None
-        if known is None or not self._wants.names(known.kind, kind) or (pin is not None and known.pin != pin):
-            self._transport.submit(self._write_member)  # its class may have been exported just now
-            await self._wants.add(key, name.key, kind, pin, timeout_s)
+        if (
+            known is None
+            or not self._wants.names(known.kind, kind)
+            or (settings and replace(known, **settings) != known)
+        ):
+            self._transport.submit(self._record.write)  # its class may have been exported just now
+            await self._wants.add(key, name.key, kind, settings, timeout_s)
         else:
             # A caller's loop over thousands of names must not block the event loop.
             self._found += 1
@@ -195,7 +218,7 @@ class Singletons:
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
-        if check_singleton(kind)._quorate_jobs:
+        if check_singleton(kind, self._node.exports)._quorate_jobs:
             raise NotASingleton(
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )
@@ -208,7 +231,7 @@ class Singletons:
         return partition_of(self._node.exports.known_as(check_singleton(kind)), encode_name(key))
 
     async def move(self, name: object, node: str | None, *, timeout_s: float | None = None) -> None:
-        """Move a singleton to a node, and keep it there while that is alive. None: place it by the ring again.
+        """Move a singleton to a node, and keep it there while that is alive. None: let the cluster choose again.
 
         Returns when the store has the request, not when the singleton has moved. Raises `SingletonError` if
         there is no such singleton, or if the node is not running; `NoQuorum`, `OutcomeUnknown`.
@@ -253,20 +276,20 @@ class Singletons:
         """The number of singletons that run on this node, or are about to."""
         return sum(runner.owned for runner in self._host.runners.values())
 
-    def status(self, limit: int | None = None) -> list[SingletonStatus]:
-        """The singletons that this node knows, in the order of their names; at most `limit`.
+    def status(self, limit: int | None = None, *, prefix: str = "") -> list[SingletonStatus]:
+        """The singletons that this node knows, in the order of their names: at most `limit` of those that begin with `prefix`.
 
         This blocks the event loop for some 5 ms per thousand singletons.
         """
-        return self._statuses(limit, partitions=False)
+        return self._statuses(limit, encode_prefix(prefix), partitions=False)
 
     def partitions(self) -> list[SingletonStatus]:
         """The partitions that the entities live in, as `status` describes singletons."""
-        return self._statuses(None, partitions=True)
+        return self._statuses(None, b"", partitions=True)
 
-    def _statuses(self, limit: int | None, *, partitions: bool) -> list[SingletonStatus]:
+    def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:
         wants = self._directory.wants
-        names = [name for name in wants if is_partition(name) is partitions]
+        names = [name for name in wants if is_partition(name) is partitions and name.startswith(prefix)]
         shown = sorted(names) if limit is None else nsmallest(limit, names)
         return [self._status(name, wants[name]) for name in shown]
 
@@ -285,10 +308,14 @@ class Singletons:
         directory = self._directory
         own, runner = directory.owners.get(name), self._host.runners.get(name)
         failure = directory.failures.get(name)
-        error = failure.error if failure is not None else None
+        error = failure.error if failure is not None else directory.why_nowhere(name)
         if not self._wants.is_exported(want.kind):
             error = f"no node exports {want.kind}"
         assigned = directory.places.get(name, (None, 0))[0]
+        cannot_move = runner.cannot_move if runner is not None and assigned != self._node.name else None
+        member = directory.members.get(own.node) if own is not None else None
+        if member is not None and member.node == assigned and not want.where.admits(member.labels):
+            cannot_move = f"its node does not meet {want.where}, but no other node has taken it yet"
         return SingletonStatus(
             name=decode_name(name),
             kind=want.kind,
@@ -299,7 +326,7 @@ class Singletons:
             phase=runner.machine.phase.value if runner is not None else "idle",
             error=error,
             failed_starts=failure.tries if failure is not None else 0,
-            cannot_move=runner.cannot_move if runner is not None and assigned != self._node.name else None,
+            cannot_move=cannot_move,
             paused=want.paused,
         )
 
@@ -313,21 +340,31 @@ class Singletons:
 
         Can be set. After `drain` it stays True; setting it to False then raises `SingletonError`.
         """
-        return self._draining or self._drained
+        return self._record.draining or self._record.drained
 
     @draining.setter
     def draining(self, draining: bool) -> None:
-        if self._drained and not draining:
+        if self._record.drained and not draining:
             raise SingletonError(
                 f"{self._node.name} has been drained; restart it to let it take singletons again"
             )
-        self._draining = draining
-        self._transport.submit(self._write_member)
+        self._record.draining = draining
+        self._transport.submit(self._record.write)
+
+    @property
+    def cordoned(self) -> bool:
+        """Whether this node keeps its singletons, but gets no others. Can be set, and is False again after a restart."""
+        return self._record.cordoned
+
+    @cordoned.setter
+    def cordoned(self, cordoned: bool) -> None:
+        self._record.cordoned = bool(cordoned)
+        self._transport.submit(self._record.write)
 
     def begin(self) -> None:
         """Take singletons from now on, unless `drain` was called in the meantime."""
-        self._draining = False
-        self._transport.submit(self._write_member)
+        self._record.draining = False
+        self._transport.submit(self._record.write)
 
     def parked(self) -> int:
         """The number of states that are parked here until a live owner takes them."""
@@ -343,8 +380,8 @@ class Singletons:
         voter waits for those nodes until the deadline.
         """
         until = self._clock.monotonic() + deadline_s
-        self._drained = True
-        self._transport.submit(self._write_member)
+        self._record.drained = True
+        self._transport.submit(self._record.write)
         here = dict.fromkeys(runner.name for runner in self._host.owned())
         moved = self._host.moved
         moved.difference_update(here)  # they had moved away before, and have come back
@@ -419,14 +456,14 @@ class Singletons:
     def _session_changed(self, session: int, opened: bool) -> None:
         if not opened and not self._host.is_idle():
             self._report_lost()
-            self._clears_up_until = self._clock.monotonic() + CLEAR_UP_S
-        if opened and not self._first_session:
+            self._record.clear_up()
+        if opened and not self._record.first_session:
             # Until now, this node's copy of the store may have been long out of date, with owners that are dead.
-            self._first_session = session
+            self._record.first_session = session
             self._transport.submit(self._directory.listen, self)
         self._transport.submit(self._host.session_changed, session, opened)
         if opened:
-            self._transport.submit(self._write_member)
+            self._transport.submit(self._record.write)
 
     def _report_lost(self) -> None:
         """Log that the session is lost, and whether that is because this node's event loop did not run."""
@@ -459,76 +496,12 @@ class Singletons:
         self._directory.tick(self._clock.monotonic())
         self._transport.submit(self._host.tick)
         self._transport.submit(self._router.tick)
-        self._transport.submit(self._write_member)
+        self._transport.submit(self._record.write)
         self._controller.tick()
         self._start_only_ones()
         self._changed.set()
 
     # Internal
-
-    def _member(self) -> Member:
-        node = self._node
-        return Member(
-            node.name,
-            node.creation,
-            self._transport.pid,
-            self._weight,
-            self.draining,
-            self._host.kinds(),
-            nothing_before=self._nothing_before,
-            labels=self._labels,
-            since=0 if self._parking.any_aside else self._first_session,
-        )
-
-    def _write_member(self) -> None:
-        """Make sure that the store has the current record of this node, in its current session."""
-        session = self._store.session.id
-        if not self._parking:
-            # What is parked here from now on was owned in a session of this start, or even in the present one.
-            emptied = (
-                self._nothing_before < session <= self._directory.known_revision
-                and not self._clears_up()
-                and self._host.runs_nothing_from_before(session)
-            )
-            self._nothing_before = max(self._nothing_before, session if emptied else self._first_session)
-        if (
-            session
-            and self._listed
-            and not self._clears_up()
-            and not self._writing
-            and self._written != (session, self._member())
-        ):
-            self._writing = True
-            self._transport.task(self._put_member())
-
-    def _clears_up(self) -> bool:
-        """Whether this node still stops what ran under a lost session, or does not know yet what happened since.
-
-        Until then it is no member, because singletons that were assigned to it would have to wait.
-        """
-        if self._clock.monotonic() < self._clears_up_until:
-            if not self._host.is_idle() or not self._directory.up_to_date:
-                return True
-            self._clears_up_until = float("-inf")
-        return False
-
-    async def _put_member(self) -> None:
-        try:
-            while True:
-                session, member = self._store.session.id, self._member()
-                if not session or self._written == (session, member):
-                    return
-                try:
-                    value = encode_member(self._codec, member)
-                    await self._store.txn([], [Put(member_key(member.node), value, session)], urgent=True)
-                    self._written = (session, member)
-                except SessionLost:
-                    continue
-                except StoreError as error:
-                    log.info("cannot write the member record of %s yet, will retry: %s", member.node, error)
-                    await sleep(self._clock, RETRY_S)
-        finally:
-            self._writing = False
 
     def _empty(self) -> bool:
         """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""
@@ -542,8 +515,8 @@ class Singletons:
         """Whether another node could take something that runs here. True if nothing runs here."""
         owned, directory = self._host.owned(), self._directory
         others = [member for node, member in directory.members.items() if node != self._node.name]
-        kinds = (directory.wants[runner.name].kind for runner in owned if runner.name in directory.wants)
-        return not owned or any(member.takes(kind) for kind in kinds for member in others)
+        wants = (directory.wants[runner.name] for runner in owned if runner.name in directory.wants)
+        return not owned or any(member.takes(want.kind, want.where) for want in wants for member in others)
 
     def _giving_up_s(self) -> float:
         """The time for jobs, a message in progress, `hand_over` and the store, and for tasks to clean up."""

@@ -7,6 +7,7 @@ has to pass on what is parked there before it stops. A voter stays while other n
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 from quorate.consensus import StoreError
@@ -30,6 +31,7 @@ REMOVED = "removed"  # the exit reason of a singleton that was removed
 SAVED_AT_ONCE = 100  # parked states
 NAMED_UNSAVED = 100  # singletons in one line of the log
 NOTICE_S = 0.5  # nodes that are stopped together know of each other after this long
+LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to begin to stop
 
 
 # -- after the loss of the session ---------------------------------------------------------------------------
@@ -220,35 +222,55 @@ def report_unsaved(host: HostContext) -> None:
 
 
 async def stay_for_others(host: HostContext, until: float) -> None:
-    """If the voters are a majority only with this one, wait until other nodes have saved their states, at most `until` then."""
+    """Wait, at most `until` then, while other nodes may need this voter to save their states.
+
+    A voter that sees its own record say that it stops also sees all earlier records. So if a majority stops, at least one of
+    them knows that it is needed.
+    """
     if host.node.name not in host.store.status().voters or not (_guests(host) or _other_owners(host)):
         return
-    await sleep(host.clock, min(NOTICE_S, until - host.now()))
-    if waiting := _depend_on_this_voter(host):
+
+    async def pause(seconds: float) -> None:
+        await sleep(host.clock, max(0.0, min(seconds, until - host.now())))
+
+    async def wait_while(condition: Callable[[], object]) -> None:
+        while condition() and host.store.session.valid() and host.now() < until:
+            await pause(RETRY_S)
+
+    await wait_while(lambda: not _is_stopping(host, host.node.name))
+    late = host.now() + LATE_S
+
+    def awaited() -> set[str]:
+        needed, owners = _is_needed(host), _other_owners(host)
+        if not needed or host.now() >= late:
+            owners = {node for node in owners if _is_stopping(host, node)}
+        return owners | _guests(host) if needed else owners
+
+    await pause(NOTICE_S)
+    if not awaited():
+        return
+    await wait_while(lambda: awaited() and host.now() < late)
+    if (nodes := awaited()) and host.store.session.valid() and host.now() < until:
         log.warning(
-            "%s waits at most %.0f s for %d nodes to save the states of their singletons. They cannot do that without it, because "
-            "too few other voters are running",
+            "%s waits at most %.0f s for %d other nodes to stop, because they need a majority of the voters to save the states of "
+            "their singletons",
             host.node.name,
             until - host.now(),
-            len(waiting),
+            len(nodes),
         )
-    while waiting and host.now() < until:
-        waiting = _depend_on_this_voter(host)
-        # Also after the last state is saved, so that its owner hears of that.
-        await sleep(host.clock, min(RETRY_S, until - host.now()))
+    await wait_while(awaited)
+    await pause(RETRY_S)  # so that the last owner gets its reply
 
 
-def _depend_on_this_voter(host: HostContext) -> set[str]:
-    """The nodes that may still have to save states, if there would be no majority for that without this voter."""
+def _is_stopping(host: HostContext, node: str) -> bool:
+    member = host.directory.members.get(node)
+    return member is not None and member.stopping
+
+
+def _is_needed(host: HostContext) -> bool:
+    """Whether the voters that keep running are no majority."""
     voters, members = host.store.status().voters, host.directory.members
-    staying = [
-        node for node in voters if node != host.node.name and node in members and not members[node].draining
-    ]
-    if len(staying) > len(voters) // 2 or not host.store.session.valid():
-        return set()
-    return _guests(host) | {
-        node for node in _other_owners(host) if node in members and members[node].draining
-    }
+    return sum(node in members and not members[node].stopping for node in voters) <= len(voters) // 2
 
 
 def _guests(host: HostContext) -> set[str]:

@@ -110,10 +110,15 @@ async def _members(_: Any) -> object:
     return {"members": rows, "problem": "no leader is known to a"}
 
 
+async def _cordon(cordoned: Any) -> object:
+    return f"asked for {cordoned}"
+
+
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
     ops: Handlers = {"status": _status, "names": _names, "whereis": _whereis, "move": _move, "drain": _drain}
-    with answering(ops | {"members": _members, "change_singleton": _change_singleton}) as where:
+    more: Handlers = {"members": _members, "change_singleton": _change_singleton, "cordon": _cordon}
+    with answering(ops | more) as where:
         yield where
 
 
@@ -160,6 +165,8 @@ def test_status_shows_the_node_its_store_and_its_singletons(
             {"name": "billing/ledger", "node": "b@127.0.0.1:9102"},
         ),
         (["move", "billing/ledger", "--unpin"], {"name": "billing/ledger", "node": None}),
+        (["cordon"], {"node": "asked for True", "cordoned": True}),
+        (["uncordon"], {"node": "asked for False", "cordoned": False}),
         (["pause", "billing/ledger"], {"name": "billing/ledger", "paused": True}),
         (["resume", "billing/ledger"], {"name": "billing/ledger", "paused": False}),
         (["remove", "billing/ledger", "--yes"], {"name": "billing/ledger", "removed": True}),

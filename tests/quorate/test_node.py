@@ -349,6 +349,7 @@ def test_a_command_line_client_can_pin_and_unpin_a_singleton_and_drain_a_node_of
                     await client.request("move", ["counter", "z@127.0.0.1:1"])
                 await client.request("move", ["counter", None])
                 assert pin() is None
+                assert await client.request("cordon", True) == a and one.singletons.cordoned
                 await client.request("change_singleton", ["pause", "counter"])
                 await client.request("change_singleton", ["resume", "counter"])
                 with pytest.raises(quorate.RemoteError, match="there is no singleton 'nobody'"):

@@ -1,68 +1,17 @@
-"""The rules of `placement.py` as one function over the complete state, and a world in which a planner acts."""
+"""A world in which a planner acts, and the rules that each of its steps has to keep."""
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from dataclasses import replace
+from math import ceil
 
-from quorate.hashing import Ring
-from quorate.registry.placement.placement import (
-    MAX_MOVES,
-    ONE_IN,
-    PATIENCE_S,
-    SETTLE_S,
-    Assign,
-    Pair,
-    PlacementInput,
-    Planner,
-)
+from quorate.registry.placement.choice import FACTOR, Pair, PlacementInput
+from quorate.registry.placement.placement import MAX_MOVES, ONE_IN, PATIENCE_S, SETTLE_S, Assign, Planner
 from quorate.registry.records.members import Member
 
 
-@dataclass(frozen=True)
-class Plan:
-    """`urgent` are assigned now. Of the others at most `room` may begin, for each pair of nodes; `drains` come first."""
-
-    urgent: set[Assign] = field(default_factory=set)
-    drains: dict[Pair, set[Assign]] = field(default_factory=dict)
-    rebalance: dict[Pair, set[Assign]] = field(default_factory=dict)
-
-
-def goal_of(wanted: PlacementInput, members: Mapping[str, Member]) -> tuple[str | None, bool]:
-    able = {name: member.weight for name, member in members.items() if member.takes(wanted.kind)}
-    fit = {name: weight for name, weight in able.items() if name not in wanted.excluded}
-    if wanted.pin in fit:
-        return wanted.pin, True
-    if able and not fit:
-        return next(name for name in wanted.excluded if name in able), False
-    return ring_of(frozenset(fit.items())).owner(wanted.key), False
-
-
-@lru_cache
-def ring_of(weights: frozenset[tuple[str, float]]) -> Ring:
-    return Ring(dict(weights))
-
-
-def plan(members: Mapping[str, Member], singletons: Mapping[bytes, PlacementInput]) -> Plan:
-    found = Plan()
-    for wanted in singletons.values():
-        goal, pinned = goal_of(wanted, members)
-        if goal is None or goal == wanted.assigned:
-            continue
-        assign = Assign(wanted.name, goal, wanted.want_revision, wanted.assigned_revision)
-        holder = members.get(wanted.assigned or "")
-        fit = holder is not None and holder.takes(wanted.kind) and holder.node not in wanted.excluded
-        runs_there = wanted.owner is not None and wanted.owner == wanted.assigned
-        if holder is None or not (fit or runs_there):
-            found.urgent.add(assign)
-        else:
-            waiting = found.drains if pinned or not fit else found.rebalance
-            waiting.setdefault((wanted.owner or holder.node, goal), set()).add(assign)
-    return found
-
-
 class World:
-    """Singletons, members and time. `settle` runs the planner until it is done, and compares each step with `plan`."""
+    """Singletons, members and time. `settle` runs the planner until it is done, and checks each step."""
 
     def __init__(self, members: Mapping[str, Member], *, max_moves: int = MAX_MOVES) -> None:
         self.members = dict(members)
@@ -124,24 +73,104 @@ class World:
                 self.change(action.name, moved)
                 assigned.add(action.name)
 
+    def _able(self, wanted: PlacementInput) -> list[str]:
+        """The nodes that may get a singleton."""
+        able = [node for node, member in self.members.items() if member.takes(wanted.kind, wanted.where)]
+        return [node for node in able if node not in wanted.excluded] or [
+            node for node in wanted.excluded if node in able
+        ][:1]
+
+    def _fits(self, wanted: PlacementInput) -> bool:
+        """Whether a singleton may stay where it is assigned."""
+        holder = self.members.get(wanted.assigned or "")
+        return (
+            holder is not None
+            and holder.suits(wanted.kind, wanted.where)
+            and not holder.draining
+            and holder.node not in wanted.excluded
+        )
+
+    def _is_pinned(self, wanted: PlacementInput) -> bool:
+        return wanted.pin in self._able(wanted) and wanted.pin not in wanted.excluded
+
+    def _is_balanced(self, wanted: PlacementInput) -> bool:
+        """Whether the singleton may be moved for the sake of balance."""
+        suitable = [member for member in self.members.values() if member.suits(wanted.kind, wanted.where)]
+        one_version = len({member.labels.version for member in suitable}) == 1
+        return (
+            one_version and not self._is_pinned(wanted) and not self.members[wanted.assigned or ""].cordoned
+        )
+
+    def _waits_its_turn(self, wanted: PlacementInput) -> bool:
+        return wanted.assigned in self.members and (self._fits(wanted) or wanted.owner == wanted.assigned)
+
     def _check(self, actions: list[Assign]) -> None:
-        allowed = plan(self.members, self.singletons)
         counted = self.counted()
         for action in actions:
-            if action in allowed.urgent:
-                continue
-            quiet = self.now >= self.quiet_at
-            waiting = [allowed.drains, allowed.rebalance] if quiet else [allowed.drains]
-            [pair] = [pair for kind in waiting for pair, those in kind.items() if action in those]
-            counted[pair] += 1
-            assert counted[pair] <= self.max_moves, "too many at a time between two nodes"
+            wanted = self.singletons[action.name]
+            able = self._able(wanted)
+            assert action.node in able and action.node != wanted.assigned
+            assert (action.want_revision, action.assigned_revision) == (
+                wanted.want_revision,
+                wanted.assigned_revision,
+            )
+            if self._is_pinned(wanted):
+                assert action.node == wanted.pin
+            elif not wanted.excluded:
+                assert self.members[action.node].labels.version == max(
+                    self.members[node].labels.version for node in able
+                )
+            if self._fits(wanted) and not self._is_pinned(wanted):
+                assert self.now >= self.quiet_at and self._is_balanced(wanted), "it did not have to move"
+            if self._waits_its_turn(wanted):
+                pair = wanted.owner or wanted.assigned or "", action.node
+                counted[pair] += 1
+                assert counted[pair] <= self.max_moves, "too many at a time between two nodes"
 
     def check_done(self) -> None:
-        """The planner considers only what has changed, and has missed nothing."""
-        left, counted = plan(self.members, self.singletons), self.counted()
-        assert not left.urgent
-        for pair in left.drains:
-            assert counted[pair] >= self.max_moves
-        if self.now >= self.quiet_at:
-            for pair in left.rebalance:
-                assert counted[pair] >= self.max_moves
+        """The planner considers only what has changed, and has missed nothing that has to move."""
+        counted = self.counted()
+        for wanted in self.singletons.values():
+            goals = (
+                [wanted.pin or ""]
+                if self._is_pinned(wanted)
+                else []
+                if self._fits(wanted)
+                else self._able(wanted)
+            )
+            if goals and wanted.assigned not in goals:
+                assert self._waits_its_turn(wanted)
+                assert any(
+                    counted[wanted.owner or wanted.assigned or "", goal] >= self.max_moves for goal in goals
+                )
+
+    def finish(self) -> int:
+        """Let time pass and all moves succeed, until nothing moves any more. Returns the number of assignments."""
+        before, calm = self.revision, 0
+        while calm < 2:
+            calm = 0 if self.settle() else calm + 1
+            for name, wanted in self.singletons.items():
+                if wanted.owner != wanted.assigned and wanted.assigned in self.members:
+                    self.change(name, replace(wanted, owner=wanted.assigned))
+                    calm = 0
+            self.now += SETTLE_S
+            assert self.revision - before <= 5 * len(self.singletons), "the singletons do not come to rest"
+        return self.revision - before
+
+    def loads(self) -> Counter[str | None]:
+        return Counter(wanted.assigned for wanted in self.singletons.values())
+
+    def check_balance(self) -> None:
+        """Loads are bounded, and siblings are apart. For worlds in which all singletons can run on the same nodes."""
+        for wanted in self.singletons.values():
+            if not self._fits(wanted) or not self._is_balanced(wanted):
+                continue
+            weights = {node: self.members[node].weight for node in self._able(wanted)}
+            loads = Counter(one.assigned for one in self.singletons.values() if one.apart == wanted.apart)
+            load, weight = loads[wanted.assigned], weights[wanted.assigned or ""]
+            if wanted.apart is None:
+                assert load <= ceil(
+                    FACTOR * sum(loads[node] for node in weights) * weight / sum(weights.values()) + 1e-9
+                )
+            else:
+                assert all((load - 1) / weight <= loads[node] / weights[node] for node in weights)

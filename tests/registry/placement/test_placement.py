@@ -1,14 +1,17 @@
 """The planner of the controllers. It is pure, so hypothesis can generate whole histories for it."""
 
 from dataclasses import replace
+from itertools import pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.core import Pid
 from quorate.hashing import Ring
-from quorate.registry.placement.placement import MAX_MOVES, PATIENCE_S, SETTLE_S, SLICE, PlacementInput
-from quorate.registry.records.members import Member
+from quorate.registry.placement.choice import FACTOR, PlacementInput, version_order
+from quorate.registry.placement.placement import MAX_MOVES, PATIENCE_S, SETTLE_S, SLICE, Planner
+from quorate.registry.records.members import ANYWHERE, Labels, Member, Where
 from tests.registry.placement.placement_model import World
 
 KINDS = ("Ledger", "Clock")
@@ -35,6 +38,8 @@ def members(draw: st.DrawFn, node: str) -> Member | None:
         weight=draw(st.sampled_from([0.0, 1.0, 1.0, 2.0])),
         draining=draw(st.sampled_from([False, False, True])),
         exports=frozenset(draw(st.sets(st.sampled_from(KINDS), min_size=1))),
+        cordoned=draw(st.sampled_from([False, False, False, True])),
+        labels=Labels(zone=draw(st.sampled_from("xy")), version=draw(st.sampled_from("1112"))),
     )
 
 
@@ -43,7 +48,15 @@ def events(draw: st.DrawFn) -> tuple[object, ...]:
     match draw(st.sampled_from(["want", "want", "forget", "arrive", "arrive", "member", "time", "exclude"])):
         case "want":
             pin = draw(st.none() | nodes)
-            return "want", draw(names), draw(st.sampled_from(KINDS)), pin
+            where = draw(st.sampled_from([ANYWHERE, ANYWHERE, Where(zones=["x"])]))
+            return (
+                "want",
+                draw(names),
+                draw(st.sampled_from(KINDS)),
+                pin,
+                where,
+                draw(st.sampled_from([None, "g"])),
+            )
         case "member":
             node = draw(nodes)
             return "member", node, draw(members(node))
@@ -57,9 +70,14 @@ def events(draw: st.DrawFn) -> tuple[object, ...]:
 
 def play(world: World, event: tuple[object, ...]) -> None:
     match event:
-        case "want", bytes(name), str(kind), str() | None as pin:
+        case "want", bytes(name), str(kind), str() | None as pin, Where() as where, str() | None as apart:
             known = world.singletons.get(name, wanted(name))
-            world.change(name, replace(known, kind=kind, pin=pin, want_revision=known.want_revision + 1))
+            world.change(
+                name,
+                replace(
+                    known, kind=kind, pin=pin, where=where, apart=apart, want_revision=known.want_revision + 1
+                ),
+            )
         case "forget", bytes(name):
             world.change(name, None)
         case "arrive", bytes(name):
@@ -77,7 +95,7 @@ def play(world: World, event: tuple[object, ...]) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from([1, 2, 8]), st.lists(events(), max_size=40))
-def test_the_planner_does_what_a_plan_of_everything_would(
+def test_the_planner_keeps_the_rules_misses_nothing_and_comes_to_rest(
     max_moves: int, history: list[tuple[object, ...]]
 ) -> None:
     world = World({node: member(node) for node in "abc"}, max_moves=max_moves)
@@ -85,6 +103,89 @@ def test_the_planner_does_what_a_plan_of_everything_would(
         play(world, event)
         world.settle()
         world.check_done()
+    world.finish()
+
+
+@settings(max_examples=100, deadline=None)
+@given(
+    st.lists(st.sampled_from([None, None, "g"]), max_size=30),
+    st.lists(nodes.flatmap(lambda node: st.tuples(st.just(node), members(node))), max_size=6),
+)
+def test_loads_end_up_bounded_and_siblings_apart(
+    groups: list[str | None], changes: list[tuple[str, Member | None]]
+) -> None:
+    world = World({"a": member("a")})
+    for number, apart in enumerate(groups):
+        world.change(b"%d" % number, wanted(b"%d" % number, apart=apart))
+    for node, now in changes:
+        world.finish()
+        world.change_members({node: now and replace(now, exports=frozenset(KINDS))})
+    world.finish()
+    world.check_balance()
+
+
+def running(count: int, nodes: str, *, apart: str | None = None, **changes: object) -> World:
+    """Singletons that the planner has placed on these nodes."""
+    world = World({node: member(node, **changes) for node in nodes})
+    for number in range(count):
+        world.change(b"%d" % number, wanted(b"%d" % number, apart=apart))
+    assert world.finish() == count, "a new singleton was moved"
+    return world
+
+
+@pytest.mark.parametrize("new", ["d", "de"])
+def test_a_join_moves_no_more_than_the_share_of_the_new_nodes(new: str) -> None:
+    world = running(600, "abc")
+    world.change_members({node: member(node) for node in new})
+    share = 600 / len(world.members)
+    assert world.finish() == sum(world.loads()[node] for node in new) <= 1.05 * share * len(new)
+    assert all(0.8 * share <= load <= FACTOR * share for load in world.loads().values())
+
+
+def test_a_leave_moves_only_the_singletons_of_that_node() -> None:
+    world = running(300, "abcd")
+    there = world.loads()["d"]
+    world.change_members({"d": None})
+    assert world.finish() == there
+
+
+@pytest.mark.parametrize("nodes", ["abc", "abcde"])
+def test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once(nodes: str) -> None:
+    world, moves = World({node: member(node, labels=Labels(version="1")) for node in nodes}), 0
+    for number, node in enumerate(nodes * 100 + "a" * 10):
+        world.change(b"%d" % number, wanted(b"%d" % number, assigned=node, assigned_revision=2, owner=node))
+    for node in nodes:
+        world.change_members({node.upper(): member(node.upper(), labels=Labels(version="2"))})
+        assert world.finish() == 0
+        world.change_members({node: replace(world.members[node], draining=True)})
+        moves += world.finish()
+        world.change_members({node: None})
+    assert moves + world.finish() == len(world.singletons)
+    world.check_balance()
+
+
+def test_versions_are_ordered_as_people_read_them() -> None:
+    versions = ["", "0.9", "1.9", "1.10a2", "1.10rc1", "1.10", "1.10.1", "2026-12-26"]
+    assert all(version_order(low) < version_order(high) for low, high in pairwise(versions))
+    assert version_order("1.2+abc") == version_order("1.2+def")
+
+
+def test_siblings_are_spread_over_zones_and_close_up_when_one_is_removed() -> None:
+    zones = {"a": "x", "b": "x", "c": "x", "d": "y"}
+    world = World({node: member(node, labels=Labels(zone=zone)) for node, zone in zones.items()})
+    for name in (b"1", b"2", b"3"):
+        world.change(name, wanted(name, apart="g"))
+    world.finish()
+    assert max(world.loads().values()) == 1 and world.loads()["d"] == 1
+    world.change(next(name for name, one in world.singletons.items() if one.assigned == "d"), None)
+    assert world.finish() == 1 and world.loads()["d"] == 1
+
+
+def test_a_new_leader_moves_no_sibling_that_is_well_placed() -> None:
+    world = running(2 * SLICE, "abc", apart="g")
+    world.planner = Planner(world.singletons.get)
+    world.change_members({})
+    assert world.finish() == 0
 
 
 def world_of(count: int, *, owner: str, goal: str, **changes: object) -> World:
@@ -138,24 +239,25 @@ def test_drains_and_pins_come_before_the_ring() -> None:
 
 
 def test_a_healthy_singleton_stays_until_nobody_has_come_or_gone_for_a_while() -> None:
-    name = b"x"
-    goal = Ring(["a", "b", "c"]).owner("x")
-    other = next(node for node in "abc" if node != goal)
-    world = World({node: member(node) for node in "abc"})
-    world.change(name, wanted(name, assigned=other, assigned_revision=2, owner=other))
+    world = running(2, "a")
+    world.change_members({"b": member("b")})
+    world.change_members({"c": member("c")})
     assert world.settle() == set()
     world.now += SETTLE_S
-    assert world.settle() == {name} and world.singletons[name].assigned == goal
+    assert len(world.settle()) == 1
 
 
 def test_what_has_no_living_node_is_assigned_immediately_where_the_ring_says() -> None:
     world = World({node: member(node) for node in "abc"}, max_moves=0)
-    world.change(b"new", wanted(b"new"))
-    world.change(b"old", wanted(b"old", assigned="gone", assigned_revision=9))
-    world.change(b"away", wanted(b"away", pin="gone"))
-    assert world.settle() == {b"new", b"old", b"away"}
-    for name, singleton in world.singletons.items():
-        assert singleton.assigned == Ring(["a", "b", "c"]).owner(name.decode())
+    for one in (
+        wanted(b"new"),
+        wanted(b"old", assigned="gone", assigned_revision=9),
+        wanted(b"away", pin="gone"),
+    ):
+        world.change(one.name, one)
+        assert world.settle() == {one.name}
+        assert world.singletons[one.name].assigned == Ring(["a", "b", "c"]).owner(one.key)
+        world.change(one.name, None)
 
 
 def test_many_singletons_are_looked_at_a_slice_at_a_time() -> None:

@@ -147,10 +147,10 @@ def test_when_all_nodes_stop_the_states_of_one_without_a_disk_are_kept(later_s: 
     simulate(main)
 
 
-@pytest.mark.parametrize("later_s", [0, 0.3])
+@pytest.mark.parametrize(("later_s", "sync_s"), [(0, 0.001), (2, 0.001), (0, 0.15)])
 @pytest.mark.parametrize("owner", ["n1", "n2", "n3"])
 def test_when_all_voters_stop_the_store_gets_the_states_of_the_slowest(
-    owner: str, later_s: float, monkeypatch: pytest.MonkeyPatch
+    owner: str, later_s: float, sync_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The two other voters have nothing to hand over. If they left, there would be no majority."""
     monkeypatch.setattr(Counter, "slow_s", 2.0)
@@ -158,24 +158,28 @@ def test_when_all_voters_stop_the_store_gets_the_states_of_the_slowest(
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, exports=[Counter]) as sim:
             await counters_on(sim, owner)
-            others = [asyncio.ensure_future(sim.stop(short)) for short in sim.names if short != owner]
+            rest = [short for short in sim.names if short != owner]
+            for short in sim.names:
+                sim.disk(short).latency_s = sync_s
+            others = [asyncio.ensure_future(sim.stop(short)) for short in rest]
             await sim.run_for(later_s)
             await asyncio.gather(sim.stop(owner), *others)
-            for short in sim.names:
-                if short != owner:
-                    sim.restart(short)
-            rest = [short for short in sim.names if short != owner]
+            for short in rest:
+                sim.disk(short).latency_s = 0.001
+                sim.restart(short)
             await asyncio.gather(*map(sim.up, rest))
             await all_have_counted(sim, rest[0], 2)
 
     simulate(main)
 
 
-def test_a_voter_does_not_wait_for_voters_that_keep_running() -> None:
+@pytest.mark.parametrize("draining", [False, True])
+def test_a_voter_does_not_wait_for_voters_that_keep_running(draining: bool) -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, exports=[Counter]) as sim:
             await counters_on(sim, "n3")
             await sim.stop("n1")
+            sim.node("n2").singletons.draining = sim.node("n3").singletons.draining = draining
             began = sim.now
             await drained(sim, "n2", 30.0)
             assert sim.now - began < 5

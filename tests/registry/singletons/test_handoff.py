@@ -45,16 +45,17 @@ def test_a_move_takes_the_state_along_and_leaves_no_gap() -> None:
     run(main())
 
 
-def test_a_singleton_goes_back_where_the_ring_says_when_it_is_no_longer_pinned() -> None:
+def test_singletons_spread_out_when_they_are_no_longer_pinned() -> None:
     async def main() -> None:
         async with Singles() as singles:
-            ref = await ledger(singles)
-            home, _ = await ref.call(Ledger.where)
-            away = others(singles, home)[0]
-            await singles["a"].move("x", singles.full(away))
-            await singles.runs_on("x", away)
+            for key in "xy":
+                await singles["a"].get(Name(Ledger, key), pin=singles.full("b"))
+                await singles.runs_on(key, "b")
             await singles["a"].move("x", None)
-            await singles.runs_on("x", home)
+            await singles.until(lambda: singles.owner_or_none("x") in ("a", "c"))
+            await singles["a"].move("y", None)
+            await singles.clock.pass_time(10.0)
+            assert singles.owner("y") == "b", "there was no reason to move it"
 
     run(main())
 

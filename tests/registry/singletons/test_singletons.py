@@ -4,6 +4,7 @@ fail.
 
 import asyncio
 import logging
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -74,15 +75,18 @@ def test_singletons_move_to_a_node_that_comes_also_when_timers_are_a_little_earl
     run(main())
 
 
-def test_each_singleton_runs_where_the_ring_says() -> None:
+def test_each_singleton_runs_where_the_ring_says_unless_that_node_is_full() -> None:
     async def main() -> None:
         async with Singles() as singles:
             ring = Ring([singles.full(letter) for letter in "abc"])
+            loads: Counter[str | None] = Counter()
             for number in range(12):
                 key = f"room/{number}"
                 ref = await ledger(singles, "abc"[number % 3], key)
                 where, _ = await ref.call(Ledger.where)
-                assert singles.full(where) == ring.owner(key)
+                full = loads[ring.owner(key)] >= 1.25 * (number + 1) / 3
+                assert (singles.full(where) != ring.owner(key)) == full
+                loads[singles.full(where)] += 1
 
     run(main())
 
@@ -230,9 +234,9 @@ def test_a_class_that_needs_arguments_is_refused_when_its_node_starts_and_when_i
 
     async def main() -> None:
         async with Singles("a") as singles:
-            with pytest.raises(NotASingleton, match="needs dsn"):
-                await singles["a"].get(Name(Pooled, "x"))
             singles.nodes["a"].exports.export(Pooled)
+            with pytest.raises(NotASingleton, match=r"needs dsn.*factory\(Pooled, dsn="):
+                await singles["a"].get(Name(Pooled, "x"))
             with pytest.raises(NotASingleton, match="needs dsn"):
                 await singles["a"].start()
 
@@ -446,7 +450,8 @@ def test_when_a_node_joins_singletons_move_to_it_only_after_the_membership_was_q
             await singles.open("c")
             await singles.clock.pass_time(1.5)
             assert not any(singles.owner(key) == "c" for key in keys)
-            await singles.until(lambda: {key for key in keys if singles.owner(key) == "c"} == due)
+            await singles.clock.pass_time(15.0)
+            assert min(len(due), 6) <= sum(singles.owner(key) == "c" for key in keys) <= 7  # its share of 20
             for key in keys:
                 assert await (await ledger(singles, "b", key)).call(Ledger.add, 1) == 2
 

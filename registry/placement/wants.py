@@ -1,8 +1,9 @@
 """Which singletons and partitions the cluster has to run: the records that say so in the store."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from typing import Any
 
 from quorate.consensus import (
     Compare,
@@ -60,13 +61,13 @@ class Wants:
         self._clock = node.runtime.clock
 
     async def add(
-        self, key: bytes, term: object, kind: type, pin: str | None, timeout_s: float | None
+        self, key: bytes, term: object, kind: type, settings: Mapping[str, Any], timeout_s: float | None
     ) -> None:
         """Have the singleton `term` run from now on. If it was removed before, wait until nothing is left of it.
 
-        Raises `SingletonConflict` and `NameTaken`.
+        `settings` are fields of its spec; the others stay as they are. Raises `SingletonConflict` and `NameTaken`.
         """
-        want = SingletonSpec(self._node.exports.known_as(kind), term, pin)
+        want = SingletonSpec(self._node.exports.known_as(kind), term, **settings)
         put = Put(WANTS + key, encode_spec(self._codec, want))
         else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
         until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
@@ -107,8 +108,8 @@ class Wants:
                 f"the singleton {term!r} is a {known.kind}, not a {want.kind}. If the class was renamed, export it on all nodes "
                 f"with its old name: node.export({kind.__name__}, formerly=[{known.kind!r}])"
             )
-        if pin is not None and known.pin != pin:
-            await self.pin(term, pin, timeout_s)
+        if replace(known, **settings) != known:
+            await self._change(term, lambda want: replace(want, **settings), timeout_s)
 
     async def remove(self, name: object, timeout_s: float | None) -> None:
         """Remove a singleton, and wait until it has stopped. Raises `SingletonError` if it does not exist or does not stop."""

@@ -1,0 +1,104 @@
+"""Keeps this node's member record in the store up to date. This node is the authority over it."""
+
+import logging
+
+from quorate.consensus import Put, SessionLost, StoreError
+from quorate.core import sleep
+from quorate.registry.records.members import Labels, Member, encode_member, member_key
+
+from .host import Host
+
+log = logging.getLogger("quorate.registry")
+
+RETRY_S = 0.2
+CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member again although it still stops singletons
+
+
+class MemberRecord:
+    """See the module. Call `write` after changing an attribute. A node that is not `listed` has no record."""
+
+    def __init__(self, host: Host, weight: float, labels: Labels, *, listed: bool, draining: bool) -> None:
+        self.draining = draining
+        self.drained = False  # until the node restarts
+        self.cordoned = False
+        self.first_session = 0
+        self._host = host
+        self._weight = weight
+        self._labels = labels
+        self._listed = listed
+        self._written: tuple[int, Member] | None = None
+        self._nothing_before = 0  # see `Member`
+        self._writing = False
+        self._clears_up_until = float("-inf")  # see `_clears_up`
+
+    def clear_up(self) -> None:
+        """The session is lost while singletons run here."""
+        self._clears_up_until = self._host.now() + CLEAR_UP_S
+
+    def _member(self) -> Member:
+        node = self._host.node
+        return Member(
+            node.name,
+            node.creation,
+            self._host.transport.pid,
+            self._weight,
+            self.draining or self.drained,
+            self._host.kinds(),
+            nothing_before=self._nothing_before,
+            labels=self._labels,
+            since=0 if self._host.parking.any_aside else self.first_session,
+            cordoned=self.cordoned,
+            stopping=self.drained,
+        )
+
+    def write(self) -> None:
+        """Make sure that the store has the current record of this node, in its current session."""
+        session = self._host.store.session.id
+        if not self._host.parking:
+            # What is parked here from now on was owned in a session of this start, or even in the present one.
+            emptied = (
+                self._nothing_before < session <= self._host.directory.known_revision
+                and not self._clears_up()
+                and self._host.runs_nothing_from_before(session)
+            )
+            self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
+        if (
+            session
+            and self._listed
+            and not self._clears_up()
+            and not self._writing
+            and self._written != (session, self._member())
+        ):
+            self._writing = True
+            self._host.transport.task(self._put_member())
+
+    def _clears_up(self) -> bool:
+        """Whether this node still stops what ran under a lost session, or does not know yet what happened since.
+
+        Until then it is no member, because singletons that were assigned to it would have to wait.
+        """
+        if self._host.clock.monotonic() < self._clears_up_until:
+            if not self._host.is_idle() or not self._host.directory.up_to_date:
+                return True
+            self._clears_up_until = float("-inf")
+        return False
+
+    async def _put_member(self) -> None:
+        try:
+            while True:
+                session, member = self._host.store.session.id, self._member()
+                if not session or self._written == (session, member):
+                    return
+                try:
+                    value = encode_member(self._host.codec, member)
+                    await self._host.store.txn(
+                        [], [Put(member_key(member.node), value, session)], urgent=True
+                    )
+                    self._written = (session, member)
+                except SessionLost:
+                    continue
+                except StoreError as error:
+                    log.info("cannot write the member record of %s yet, will retry: %s", member.node, error)
+                    await sleep(self._host.clock, RETRY_S)
+        finally:
+            self._writing = False

@@ -1,0 +1,185 @@
+"""What singletons and entities have in common: their arguments, their retirement, and calls that are repeated."""
+
+import asyncio
+from typing import Any, ClassVar
+
+import pytest
+
+from quorate import (
+    CalleeExited,
+    ConfigError,
+    Exit,
+    Exports,
+    Name,
+    NodeDown,
+    NoProcess,
+    NotASingleton,
+    Ref,
+    Singleton,
+    factory,
+    idempotent,
+)
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import CHECKPOINTS, ENTITIES, WANTS, encode_name
+
+
+class Job(Singleton[int], name="job"):
+    calls: ClassVar[list[str]] = []
+
+    def __init__(self, pool: str, *, size: int = 1) -> None:
+        self.pool = f"{pool} {size}"
+
+    def take_over(self, state: int | None) -> None:
+        self.count = state or 0
+
+    def hand_over(self) -> int:
+        return self.count
+
+    def describe(self) -> tuple[str, str]:
+        return self.pid.node, self.pool
+
+    async def add(self) -> int:
+        self.count += 1
+        await self.checkpoint(self.count)
+        return self.count
+
+    async def finish(self) -> int:
+        await self.retire()
+        return self.count
+
+    async def write(self) -> str:
+        self.calls.append(self.pid.node)
+        await asyncio.sleep(2)
+        return self.pid.node
+
+    @idempotent
+    async def read(self) -> str:
+        return await self.write()
+
+    @idempotent
+    async def leave(self, *, for_good: bool) -> None:
+        self.calls.append(self.pid.node)
+        if for_good:
+            await self.retire()
+        raise Exit("gone")
+
+
+JOB = Name(Job, "x")
+both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entity"])
+
+
+@pytest.fixture(autouse=True)
+def no_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Job, "calls", [])
+
+
+async def job(sim: Simulation, *, entity: bool) -> Ref[Job]:
+    """Start the nodes, and return a reference on n1, which does not export the class."""
+    for short in sim.names:
+        if short != "n1":
+            sim.configure(short, exports=[factory(Job, f"pool of {short}", size=3)])
+        sim.restart(short)
+    await asyncio.gather(*map(sim.up, sim.names))
+    await sim.run_for(3)
+    return (sim.node("n1").entity(Job, "x") if entity else await sim.node("n1").singleton(JOB)).within(30)
+
+
+@both
+def test_the_arguments_come_from_the_node_on_which_it_runs(entity: bool) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            ref, nodes = await job(sim, entity=entity), set()
+            for _ in range(2):
+                node, pool = await ref.call(Job.describe)
+                assert pool == f"pool of {sim.short(node)} 3"
+                nodes.add(node)
+                sim.node(sim.short(node)).singletons.draining = True
+                await sim.run_for(2)
+            assert len(nodes) == 2
+
+    simulate(main)
+
+
+def test_a_factory_refuses_what_cannot_start_and_fixes_the_name() -> None:
+    class Plain(Singleton[None]): ...
+
+    class Child(Job): ...
+
+    wrong: list[tuple[Any, ...]] = [(Job,), (Job, 1, 2), (Plain, 1), (int,)]
+    for arguments in wrong:
+        with pytest.raises(NotASingleton):
+            factory(*arguments)
+    exports = Exports()
+    assert "secret" not in repr(exports.export(factory(Job, "secret")))
+    exports.export(factory(Plain, name="plain"))
+    assert [exports.known_as(kind) for kind in (Job, Plain)] == ["job", "plain"]
+    assert exports.known_as(Child).endswith("Child")
+    with pytest.raises(ConfigError, match="another factory"):
+        exports.export(factory(Job, "other"))
+
+
+def test_a_singleton_that_retires_replies_and_is_gone_with_its_state() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            ref = await job(sim, entity=False)
+            await ref.call(Job.add)
+            last, later = await asyncio.gather(
+                ref.call(Job.finish), ref.call(Job.add), return_exceptions=True
+            )
+            assert last == 1 and isinstance(later, NoProcess)
+            await sim.run_for(2)
+            for records in (WANTS, CHECKPOINTS):
+                assert await sim.node("n1").store.get(records + encode_name("x")) is None
+            assert await (await sim.node("n1").singleton(JOB)).call(Job.add) == 1
+
+    simulate(main)
+
+
+def test_after_an_entity_has_retired_the_next_message_starts_a_new_one() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            ref = await job(sim, entity=True)
+            calls = [Job.add, Job.add, Job.finish, Job.add, Job.finish]
+            assert await asyncio.gather(*map(ref.call, calls)) == [1, 2, 2, 1, 1]
+            await sim.run_for(2)
+            assert not sim.node("n1").store.peek_range(ENTITIES).value
+
+    simulate(main)
+
+
+@both
+def test_only_an_idempotent_call_is_made_again_when_the_owner_dies(entity: bool) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=4, members=1, start=False) as sim:
+            ref = await job(sim, entity=entity)
+            read, write = (asyncio.ensure_future(ref.call(method)) for method in (Job.read, Job.write))
+            await sim.run_for(1)
+            sim.kill(sim.short(Job.calls[0]))
+            with pytest.raises(NodeDown):
+                await write
+            assert await read != Job.calls[0] and len(Job.calls) == 2
+
+    simulate(main)
+
+
+@both
+def test_a_call_that_ends_every_owner_is_not_repeated_for_ever(entity: bool) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            ref = await job(sim, entity=entity)
+            with pytest.raises(CalleeExited):
+                await ref.within(None).call(Job.leave, for_good=False)
+            assert len(Job.calls) == 6
+
+    simulate(main)
+
+
+def test_a_repeated_call_never_claims_that_nothing_has_happened() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            ref = await job(sim, entity=False)
+            with pytest.raises(CalleeExited) as raised:
+                await ref.call(Job.leave, for_good=True)
+            assert isinstance(raised.value.__cause__, NoProcess)
+
+    simulate(main)
