@@ -5,7 +5,7 @@ BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-WORKLOADS ?= registry singletons entities register messages memory
+WORKLOADS ?= registry singletons entities jobs register messages memory
 SEEDS ?= 1..100
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -31,7 +31,7 @@ demo: $(READY)   ## three nodes, a kill, a partition, a heal; under a minute
 test: $(READY)   ## the tests, in some minutes
 	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not long'
 
-long: $(READY)   ## the remaining tests, which try many random cases; CI runs them too
+long: $(READY)   ## the remaining tests, which are long and seldom fail; CI runs them too
 	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m long
 
 fast: $(READY)   ## the tests without the slow ones

@@ -19,6 +19,7 @@ from .base import (
 )
 from .crowd import CrowdWorkload
 from .entities import EntitiesWorkload
+from .jobs import JobsWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
 from .register import RegisterWorkload
@@ -31,6 +32,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         RegistryWorkload,
         SingletonsWorkload,
         EntitiesWorkload,
+        JobsWorkload,
         RegisterWorkload,
         MessagesWorkload,
         CrowdWorkload,
@@ -60,6 +62,7 @@ __all__ = [
     "WORKLOADS",
     "CrowdWorkload",
     "EntitiesWorkload",
+    "JobsWorkload",
     "MemoryWorkload",
     "MessagesWorkload",
     "Outcome",

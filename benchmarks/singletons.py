@@ -1,0 +1,285 @@
+"""Singletons and entities on real processes: starts, a join, a failover, moves, calls, and a rolling deploy.
+
+    python -m benchmarks singletons
+
+This process is a member without singletons, and makes all calls. The nodes are started by `quorate node`, with the preset `lan`.
+"""
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TypeVar
+
+import quorate
+from quorate import Name, Node, Pid, Ref
+
+from .etcd import free_ports
+from .table import Row, measured
+
+COOKIE = "only-for-this-benchmark"
+SINGLETONS = 10_000
+DEPLOYED = 1_000  # singletons in the rolling deploy
+ENTITIES = 20_000  # activated in each round
+CALLS = 3_000  # in each round
+ROUNDS = 3
+CLIENTS = 200
+QUIET_S = 8.0  # without a move, after which the cluster counts as balanced
+LIMIT_S = 120.0
+
+T = TypeVar("T")
+
+
+class Cell(quorate.Singleton[tuple[int, int, bytes]]):
+    """Counts its calls and its starts. `ballast` makes its state large."""
+
+    def take_over(self, state: tuple[int, int, bytes] | None) -> None:
+        self.count, starts, self.ballast = state or (0, 0, b"")
+        self.starts = starts + 1
+
+    def hand_over(self) -> tuple[int, int, bytes]:
+        return self.count, self.starts, self.ballast
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+    def grow(self, size_bytes: int) -> None:
+        self.ballast = bytes(size_bytes)
+
+    @quorate.idempotent
+    def facts(self) -> tuple[Pid, int, int]:
+        return self.pid, self.count, self.starts
+
+
+class Cluster:
+    """Three voters, and members that come and go."""
+
+    def __init__(self, folder: Path) -> None:
+        self.voters = [
+            f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", free_ports(3), strict=True)
+        ]
+        self.processes: dict[str, asyncio.subprocess.Process] = {}
+        self.node = Node("client@127.0.0.1", cookie=COOKIE, cluster=self.voters, weight=0)
+        self._folder = folder
+
+    async def start(self, name: str, *options: str) -> None:
+        joins = ["--voters", ",".join(self.voters), "--data-dir", str(self._folder / name[0])]
+        self.processes[name] = await asyncio.create_subprocess_exec(
+            *(
+                sys.executable,
+                "-m",
+                "quorate",
+                "node",
+                "--name",
+                name,
+                "--export",
+                f"{__name__}:Cell",
+                *options,
+            ),
+            *(joins if name in self.voters else ["--cluster", ",".join(self.voters)]),
+            env={**os.environ, "QUORATE_COOKIE": COOKIE},
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
+
+    async def join(self, *options: str) -> str:
+        """Start a member, and wait until it has joined."""
+        name = f"m@127.0.0.1:{free_ports(1)[0]}"
+        await self.start(name, *options)
+        await self.joined(name)
+        return name
+
+    async def joined(self, *names: str) -> None:
+        await until(lambda: {member.node for member in self.node.members()}.issuperset(names))
+
+    async def cells(self, count: int) -> list[Ref[Cell]]:
+        """Start singletons, and wait until each has answered."""
+
+        async def started(number: int) -> Ref[Cell]:
+            ref = (await self.node.singleton(Name(Cell, f"cell/{number}"), timeout_s=LIMIT_S)).within(LIMIT_S)
+            await ref.call(Cell.facts)
+            return ref
+
+        return await each(started, range(count))
+
+    async def balanced(self) -> None:
+        """Wait until the store has not changed for a while."""
+        revision = 0
+        async with asyncio.timeout(LIMIT_S):
+            while revision != (revision := self.node.store.status().revision):  # noqa: ASYNC110 -- there is no event for it
+                await asyncio.sleep(QUIET_S)
+
+
+@asynccontextmanager
+async def cluster(*options: str) -> AsyncIterator[Cluster]:
+    with TemporaryDirectory() as folder:
+        made = Cluster(Path(folder))
+        try:
+            for voter in made.voters:
+                await made.start(voter, *options)
+            async with made.node:
+                await made.joined(*made.voters)
+                yield made
+        finally:
+            for process in made.processes.values():
+                if process.returncode is None:
+                    process.kill()
+                await process.wait()
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(LIMIT_S):
+        while not condition():  # noqa: ASYNC110 -- there is no event for it
+            await asyncio.sleep(0.01)
+
+
+async def each(work: Callable[[T], Awaitable[object]], items: Iterable[T]) -> list:  # type: ignore[type-arg]  # of what `work` returns
+    """The results of `work` for all items, in their order. `CLIENTS` of them are in progress at a time."""
+    left, results = enumerate(items), {}
+
+    async def client() -> None:
+        for number, item in left:
+            results[number] = await work(item)
+
+    await asyncio.gather(*(client() for _ in range(CLIENTS)))
+    return [results[number] for number in sorted(results)]
+
+
+async def facts(refs: list[Ref[Cell]]) -> list[tuple[Pid, int, int]]:
+    return await each(lambda ref: ref.call(Cell.facts), refs)
+
+
+async def seconds(work: Awaitable[object]) -> float:
+    began = time.perf_counter()
+    await work
+    return time.perf_counter() - began
+
+
+@asynccontextmanager
+async def load(refs: list[Ref[Cell]], per_s: int) -> AsyncIterator[list[float]]:
+    """Call `add` on the singletons in turn, at a fixed rate. Yields the seconds that each call has taken. A failed call raises."""
+    took: list[float] = []
+
+    async def call(ref: Ref[Cell], due: float) -> None:
+        await ref.call(Cell.add)
+        took.append(time.perf_counter() - due)
+
+    async def calls() -> None:
+        began = time.perf_counter()
+        for number in range(int(10 * LIMIT_S * per_s)):
+            due = began + number / per_s
+            await asyncio.sleep(max(0.0, due - time.perf_counter()))
+            group.create_task(call(refs[number % len(refs)], due))
+
+    async with asyncio.TaskGroup() as group:
+        calling = group.create_task(calls())
+        yield took
+        calling.cancel()
+
+
+async def call_cost(node: Node, ref: Ref[Cell], where: str) -> Row:
+    async def calls(target: Ref[Cell]) -> None:
+        for _ in range(CALLS):
+            await target.call(Cell.add)
+
+    by_pid = node.ref((await ref.call(Cell.facts))[0], Cell)
+    ratios = [await seconds(calls(ref)) / await seconds(calls(by_pid)) for _ in range(ROUNDS)]
+    return measured(f"a call by name, to {where}", "quorate", "times by pid", ratios)
+
+
+async def alone() -> list[Row]:
+    async with Node("alone@127.0.0.1", cookie=COOKIE, exports=[Cell]) as node:
+
+        async def activate(number: int) -> None:
+            keys = range(number * ENTITIES, (number + 1) * ENTITIES)
+            await each(lambda key: node.entity(Cell, key).within(LIMIT_S).call(Cell.add), keys)
+
+        cost = await call_cost(node, await node.singleton(Name(Cell, "cell")), "the same node")
+        await activate(0)  # and the partitions
+        rates = [ENTITIES / await seconds(activate(1 + number)) for number in range(ROUNDS)]
+    return [cost, measured("activations of entities, with their callers on one node", "quorate", "/s", rates)]
+
+
+async def moves() -> list[Row]:
+    async with cluster() as made:
+        node, (ref,) = made.node, await made.cells(1)
+        rows = [await call_cost(node, ref, "another node")]
+        for size, size_bytes in (("1 kB", 1000), ("50 MB", 50_000_000)):
+            await ref.call(Cell.grow, size_bytes)
+            pauses = []
+            for _ in range(ROUNDS):
+                there = (await ref.call(Cell.facts))[0].node
+                async with load([ref], 100) as took:
+                    await node.singletons.move("cell/0", next(one for one in made.voters if one != there))
+                    while (await ref.call(Cell.facts))[0].node == there:  # noqa: ASYNC110 -- it asks another node
+                        await asyncio.sleep(0.05)
+                pauses.append(1000 * max(took))
+            rows.append(measured(f"the longest call in a planned move of {size}", "quorate", "ms", pauses))
+    return rows
+
+
+async def many() -> list[Row]:
+    async with cluster() as made:
+        began = time.perf_counter()
+        refs = await made.cells(SINGLETONS)
+        start_s = time.perf_counter() - began
+        new = await made.join()
+        await made.balanced()
+        found = await facts(refs)
+        moved = sum(starts - 1 for _, _, starts in found)
+        there = [ref for ref, (pid, _, _) in zip(refs, found, strict=True) if pid.node == new]
+        made.processes[new].kill()
+        await until(lambda: all(member.node != new for member in made.node.members()))
+        failover_s = await seconds(facts(there))
+    share = SINGLETONS / 4
+    return [
+        Row(f"start {SINGLETONS:,} singletons", "quorate", start_s, "s"),
+        Row(
+            "moves when a fourth node joins",
+            "quorate",
+            moved / share,
+            "times its share",
+            note=f"it has {len(there):,}",
+        ),
+        Row("that node is killed: all answer elsewhere", "quorate", failover_s, "s after its lease"),
+    ]
+
+
+async def deploy() -> list[Row]:
+    """Replace five members one by one, each after its successor has started. The voters run no singletons."""
+    async with cluster("--weight", "0") as made:
+        old = [await made.join("--app-version", "1") for _ in range(5)]
+        refs = await made.cells(DEPLOYED)
+        async with load(refs, 1000) as took:
+            for name in old:
+                await made.join("--app-version", "2")
+                made.processes[name].terminate()
+                await made.processes[name].wait()
+            await made.balanced()
+        found = await facts(refs)
+    title, moved = (
+        "a rolling deploy of five nodes under 1,000 calls/s",
+        sum(starts - 1 for _, _, starts in found),
+    )
+    lost = len(took) - sum(count for _, count, _ in found)
+    return [
+        Row(
+            f"{title}: moves", "quorate", moved / DEPLOYED, "each", note=f"{lost} of {len(took):,} calls lost"
+        ),
+        Row(
+            f"{title}: 99th percentile",
+            "quorate",
+            1000 * sorted(took)[len(took) * 99 // 100],
+            "ms",
+            note=f"longest {max(took):.2f} s",
+        ),
+    ]
+
+
+def run() -> list[Row]:
+    return [row for part in (alone, moves, many, deploy) for row in quorate.run(part()) or ()]
