@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from quorate.core import Caller, NoProcess, Pid, Ref, Request
@@ -68,7 +69,7 @@ class Activation(HeldProcess):
         "ending",
         "fence",
         "key",
-        "retired",
+        "refuses",
         "saved",
         "stopping",
         "unbegun",
@@ -85,7 +86,7 @@ class Activation(HeldProcess):
     ) -> None:
         super().__init__()
         self._on_retired = on_retired
-        self.retired = False  # it has deleted its state, and has none to hand over
+        self.refuses = False  # it has retired in `take_over`
         self._around = around
         self._checkpoints = checkpoints
         self.fence = fence
@@ -146,16 +147,18 @@ class Activation(HeldProcess):
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
         """See `Singleton.checkpoint`."""
-        if fence != self.fence or self.retired or not self._around.gate():
+        if fence != self.fence or not self.may_save or not self._around.gate():
             raise ClaimLost(self.term, fence)
         data = None if state is None else self._around.encode_state(state, "checkpoint")
         await self._checkpoints.save(self.key, self.saved, data)
 
     async def retire(self, fence: int) -> None:
         """See `Singleton.retire`."""
+        if fence != self.fence or not self._around.gate():
+            raise ClaimLost(self.term, fence)
         if not self.retired:
-            await self.checkpoint(fence, None, None)
-            self.retired = True
+            await self.delete(partial(self._checkpoints.save, self.key, self.saved, None))
+            self.refuses = not self.begun
             self._on_retired(self)
 
     def ref(self) -> Ref[Any]:

@@ -1,7 +1,7 @@
 """How a server that belongs to the cluster is stopped: its messages are held, and it hands over its state."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -38,18 +38,37 @@ class Handed:
 class HeldProcess:
     """The process of a singleton or an entity, once it has started."""
 
-    __slots__ = ("_handing", "_held_at", "control", "draining", "server")
+    __slots__ = ("_handing", "_held_at", "control", "draining", "retired", "retiring", "server")
 
     def __init__(self) -> None:
         self.server: Singleton[Any] | None = None
         self.control: ProcessControl | None = None
         self.draining = False  # it hands over as soon as the message in progress is done
+        self.retired = False  # it has deleted its state
+        self.retiring = 0  # calls of `retire` in progress
         self._held_at = 0.0  # since when no further message begins
         self._handing: asyncio.Future[Handed] | None = None  # while `hand_over` runs
 
     @property
     def pid(self) -> Pid | None:
         return self.control.pid if self.control is not None else None
+
+    @property
+    def may_save(self) -> bool:
+        """Whether a checkpoint may begin. After `retire`, it would bring the state back, or be deleted although it succeeded."""
+        return not (self.retired or self.retiring)
+
+    async def delete(self, deletion: Callable[[], Awaitable[object]]) -> None:
+        """Carry out `Singleton.retire`. If the deletion succeeds, no further message or job begins."""
+        self.retiring += 1
+        try:
+            await deletion()
+        finally:
+            self.retiring -= 1
+        self.retired = True
+        self.hold_jobs()
+        if self.control is not None:
+            self.control.hold()
 
     async def hold(
         self,
@@ -170,7 +189,9 @@ class HeldProcess:
         return self.server._quorate_work if self.server is not None else None
 
     def go_on(self) -> None:
-        """Handle messages and run jobs again."""
+        """Handle messages and run jobs again, unless it has retired."""
+        if self.retired:
+            return
         if self.control is not None:
             self.control.release()
         if self._work is not None:

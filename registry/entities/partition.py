@@ -12,6 +12,7 @@ dropped. So no change is ever made twice.
 import asyncio
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from inspect import isawaitable
@@ -48,6 +49,7 @@ from .surroundings import Surroundings
 log = logging.getLogger("quorate.registry")
 
 SAVED = "saved"  # the exit reason of an entity that was stopped after its state was saved
+RETIRED = "retired"
 LOOK_S = 10.0  # between two searches for idle entities, at most
 LEAST_LOOK_S = 0.1
 STOPPED_AT_ONCE = 50
@@ -202,7 +204,9 @@ class Partition(Singleton[Left]):
         if self._active.get(entity.key) is not entity:
             return
         del self._active[entity.key]
-        if entity.begun or entity.ending or self._over or not self.around.gate():
+        if entity.refuses:
+            self._not_started(entity, "it has retired in take_over")
+        elif entity.begun or entity.ending or self._over or not self.around.gate():
             self._take_again(entity.take_unbegun())
         else:
             self._not_started(entity, down.reason)
@@ -229,11 +233,14 @@ class Partition(Singleton[Left]):
             self._timer = clock.call_later(wait_s, self._look)
 
     def _retired(self, entity: Activation) -> None:
-        """An entity has deleted its state: stop it after the message in progress. Later messages start a new one."""
-        if entity.control is not None:
-            entity.control.hold()
-        if entity.stopping is None:
-            entity.stopping = self.around.task(self._leave(entity, self.around.patience_s()))
+        self.around.task(self._stop_retired(entity))
+
+    async def _stop_retired(self, entity: Activation) -> None:
+        """Stop an entity that has deleted its state, after the calls in progress. Later messages start a new one."""
+        assert entity.control is not None
+        with suppress(CalleeExited):
+            await entity.control.drained(self.around.clock, self.around.patience_s())
+            self._end(entity, RETIRED)
 
     def _stop_idle(self, entity: Activation) -> None:
         """Stop an idle entity, once its state is saved."""
@@ -310,9 +317,10 @@ class Partition(Singleton[Left]):
         if not entity.begun or entity.retired:
             return Handed(None, b"")
         what = f"the result of hand_over of {self._name(entity)}"
-        return await entity.hand_over(
+        handed = await entity.hand_over(
             around.pacer, lambda: limit_s, lambda state: around.encode_state(state, what)
         )
+        return Handed(None, b"") if entity.retired else handed
 
     def _encoded(self, entity: Activation, handed: Handed) -> bytes | None:
         if handed.state is None:
@@ -321,10 +329,10 @@ class Partition(Singleton[Left]):
         require_small(entity.key, data)
         return data
 
-    def _end(self, entity: Activation) -> None:
+    def _end(self, entity: Activation, reason: str = SAVED) -> None:
         assert entity.control is not None
         entity.ending = True
-        self.around.node.kernel.stop_process(entity.control.pid, SAVED)
+        self.around.node.kernel.stop_process(entity.control.pid, reason)
 
     def _name(self, entity: Activation) -> str:
         return self.around.describe(entity.key)
@@ -451,7 +459,7 @@ class Partition(Singleton[Left]):
             await sleep(clock, SOON_S)
 
     async def _leave(self, entity: Activation, limit_s: float) -> None:
-        """Stop an entity, because it has retired or the partition is handed over. If its state cannot be saved, it is `left`."""
+        """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""
         try:
             handed = await self._state_of(entity, limit_s)
             if entity.begun:

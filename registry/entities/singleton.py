@@ -175,11 +175,12 @@ class Singleton(GenServer, Generic[State]):
         await keeper.checkpoint(self.fence, state, _MERGED.get())
 
     async def retire(self) -> None:
-        """End this singleton or entity for good, and delete its state. `hand_over` is not called.
+        """End this singleton or entity, and delete its state. `hand_over` is not called.
 
-        When this returns, the store has recorded it. The message in progress goes on, and its caller gets the reply. `run` is
-        cancelled soon after. Later calls to a singleton raise `NoProcess`; a later message to an entity starts a new one,
-        without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed), and `OutcomeUnknown`.
+        When this returns, the store has recorded it, no further message begins, and `checkpoint` raises `ClaimLost`. Calls in
+        progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Later calls to a singleton raise `NoProcess`; a
+        later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
+        and `OutcomeUnknown`.
         """
         keeper = self._quorate_keeper
         if keeper is None:
@@ -223,6 +224,11 @@ def factory(kind: type[Singleton[Any]], /, *args: Any, name: str | None = None, 
     arguments.
     """
     check_singleton(kind)
+    if name is not None and "name" in signature(kind.__init__).parameters:
+        raise NotASingleton(
+            f"factory(name=...) names the class, but {kind.__qualname__}.__init__ also has a `name`; pass that one by position, and "
+            "put the name of the class into its `class` line"
+        )
     try:
         if kind.__init__ is object.__init__ and (args or kwargs):
             raise TypeError("it takes none")

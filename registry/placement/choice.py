@@ -1,23 +1,25 @@
 """Chooses the node for one singleton: consistent hashing with bounded loads, in which a singleton tends to stay. Pure.
 
 The *pool* of a singleton are the nodes that export its class, meet its conditions and take singletons. Singletons with the
-same pool are a *group*, and so are the partitions of one class. Each node has a *share* of a group, by its weight. The
-first of these rules that applies decides:
+same pool are a *group*, and so are the partitions of one class. Pinned singletons do not count. Each node has a *share*
+of a group, by its weight. The first of these rules that applies decides:
 
 1. A pinned singleton goes to its node, if that is in the pool.
 2. A singleton stays on a cordoned node. While the nodes have different versions, it stays on any node of its pool, and
    otherwise goes to one of the highest version. So a rolling deploy moves nothing back and forth.
 3. A singleton that is kept apart goes to a node with the fewest of its siblings, and among those to the zone with the fewest.
-4. A singleton without a node goes where the ring says, unless that node has `FACTOR` times its share.
-5. A singleton leaves a node that has more than that. A node that has less than its share divided by `FACTOR` when
-   nodes come or go is filled up to its share, with singletons that the ring places there.
+4. A new singleton goes to the first node on the ring that has less than `FACTOR` times its share; one that has lost its node,
+   to the first that has less than its share.
+5. A singleton leaves a node that has more than `FACTOR` times its share. A node that has less than its share divided by `FACTOR` when the
+   members change is filled up to its share, from nodes that have more than theirs.
 
 A node on which a singleton did not start is left out, unless it started on none.
 """
 
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache
 from math import ceil
 
 from quorate.core import record
@@ -25,6 +27,7 @@ from quorate.hashing import Key, Ring, hash64
 from quorate.registry.records.members import ANYWHERE, Member, Where
 
 FACTOR = 1.25
+WALK = 4  # nodes on the ring that are tried, before one of all that fit is picked
 
 Pair = tuple[str, str]
 """The node that a singleton leaves, and the one that it moves to."""
@@ -60,26 +63,27 @@ class PlacementInput:
         return self.owner, self.assigned
 
 
-def version_order(version: str) -> list[tuple[int, int | str]]:
-    """A key that sorts versions: "" < "1.9" < "1.10rc1" < "1.10" < "1.10.1". What follows a "+" is ignored."""
-    parts = re.findall(r"[0-9]+|[^\W\d_]+", version.partition("+")[0])
-    order: list[tuple[int, int | str]] = [(2, int(one)) if one.isdecimal() else (0, one) for one in parts]
-    return [*order, (1, 0)] if order else []
+@lru_cache(maxsize=1000)
+def version_order(version: str) -> tuple[tuple[int, int | str], ...]:
+    """A key that sorts versions: "" < "1.9" < "1.10rc1" < "1.10" = "v1.10.0" < "1.10.1". What follows a "+" is ignored."""
+    plain = re.sub(r"^v?([0-9]+(?:\.[0-9]+)*?)(?:\.0+)*(?!\.?[0-9])", r"\1", version.partition("+")[0])
+    parts = [(2, int(one)) if one.isdecimal() else (0, one) for one in re.findall(r"\d+|[^\W\d_]+", plain)]
+    return (*parts, (1, 0)) if parts else ()
 
 
 class _Pool:
-    """The nodes on which some singletons may run. `before` is a similar ring, from which the new one is made quickly."""
+    """The nodes on which some singletons may run."""
 
-    def __init__(self, suitable: Sequence[Member], before: Ring) -> None:
+    def __init__(self, suitable: Sequence[Member]) -> None:
         versions = {member.node: version_order(member.labels.version) for member in suitable}
         able = [member for member in suitable if not member.draining and not member.cordoned]
-        highest = max((versions[member.node] for member in able), default=[])
+        highest = max((versions[member.node] for member in able), default=())
         self.weights = {member.node: member.weight for member in able}
         self.weight = sum(self.weights.values())
+        self.zones = {member.labels.zone for member in able}
         self.cordoned = [member.node for member in suitable if member.cordoned and not member.draining]
         self.mixed = any(version != highest for version in versions.values())
-        self.newest = sorted(node for node in self.weights if versions[node] == highest)
-        self.ring = before.with_nodes({node: self.weights[node] for node in self.newest})
+        self.newest = dict.fromkeys(node for node in self.weights if versions[node] == highest)
 
 
 class _Group:
@@ -88,17 +92,22 @@ class _Group:
     def __init__(self) -> None:
         self.nodes: dict[bytes, str | None] = {}
         self.loads: Counter[str | None] = Counter()
-        self.to_fill: set[str] | None = None  # see rule 5; found when it is first needed
+        self.to_fill: dict[str, None] | None = None  # see rule 5; found when it is first needed
 
 
 class Choice:
     """The rules of the module, for one set of members. It has to `count` all singletons before it can choose well."""
 
     def __init__(self, members: Mapping[str, Member], before: "Choice | None" = None) -> None:
-        self._members = members
+        self._members = dict(sorted(members.items()))
         self._pools: dict[tuple[str, Where], _Pool] = {}
         self._shared: dict[frozenset[str], _Pool] = {}  # by their nodes
-        self._rings: dict[str, Ring] = dict(before._rings) if before is not None else {}  # by class
+        able = {
+            name: one.weight
+            for name, one in members.items()
+            if one.weight > 0 and one.exports and not one.draining
+        }
+        self._ring: Ring = Ring(able) if before is None else before._ring.with_nodes(able)
         self._groups: dict[object, _Group] = {}  # siblings by their `apart`
         self._counted: dict[bytes, object] = {}  # the key of each singleton's group
 
@@ -126,6 +135,11 @@ class Choice:
             del self._groups[key]
         return [key] if isinstance(key, str) else []
 
+    @property
+    def pools(self) -> int:
+        """How many pools have been needed so far. Each has compared all members."""
+        return len(self._pools)
+
     def siblings(self, apart: str) -> list[bytes]:
         return list(self._groups[apart].nodes) if apart in self._groups else []
 
@@ -142,9 +156,15 @@ class Choice:
             return wanted.pin
         if holder is not None and (pool.mixed or holder in pool.cordoned):
             return holder
-        nodes = pool.newest
+        if (
+            wanted.assigned not in self._members
+            and wanted.owner in pool.weights
+            and wanted.owner not in wanted.excluded
+        ):
+            return wanted.owner  # the target of its move is gone
+        nodes: Collection[str] = pool.newest
         if wanted.excluded:
-            fit = [node for node in sorted(pool.weights) if node not in wanted.excluded]
+            fit = [node for node in pool.weights if node not in wanted.excluded]
             nodes = [node for node in nodes if node not in wanted.excluded] or fit
         if not nodes:
             return next((node for node in wanted.excluded if node in pool.weights), None)
@@ -152,85 +172,101 @@ class Choice:
         if wanted.apart is not None:
             return self._apart(wanted, pool, group, nodes)
         if holder is None:
-            return _arrival(wanted, pool, group, nodes)
-        return _departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
+            return self._arrival(wanted, pool, group, nodes) or next(iter(nodes))
+        return self._departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
 
-    def _apart(self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: list[str]) -> str:
+    def _apart(
+        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
+    ) -> str | None:
         others = group.loads.copy()
         others[wanted.assigned] -= 1
         zones: Counter[str] = Counter()
         for node, load in others.items():
             if node is not None and node in self._members:
                 zones[self._members[node].labels.zone] += load
-        crowding = {
-            node: (others[node] / pool.weights[node], zones[self._members[node].labels.zone])
-            for node in nodes
-        }
-        least = min(crowding.values())
-        if wanted.assigned is not None and crowding.get(wanted.assigned) == least:
+
+        def crowding(node: str) -> tuple[float, int]:
+            return others[node] / pool.weights[node], zones[self._members[node].labels.zone]
+
+        here = crowding(wanted.assigned) if wanted.assigned is not None and wanted.assigned in nodes else None
+        if here == (
+            0,
+            min(zones[zone] for zone in pool.zones),
+        ):  # the usual case, without a look at all nodes
             return wanted.assigned
-        return _pick(wanted, pool, nodes, lambda node: crowding[node] == least) or nodes[0]
+        least = min(map(crowding, nodes))
+        return (
+            wanted.assigned
+            if here == least
+            else self._pick(wanted, nodes, lambda node: crowding(node) == least)
+        )
+
+    def _arrival(
+        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
+    ) -> str | None:
+        """The node for a singleton that has none. A leave or a deploy fills nodes evenly, so that nothing has to move again."""
+        total, loads, weights = _movable(pool, group), group.loads, pool.weights
+        limit = total / pool.weight * (FACTOR if wanted.assigned is None and not pool.mixed else 1)
+        node = self._pick(wanted, nodes, lambda node: loads[node] < limit * weights[node])
+        if node is None:  # only nodes that are left out have room
+            more = total / sum(weights[node] for node in nodes)
+            node = self._pick(wanted, nodes, lambda node: loads[node] < more * weights[node])
+        return node
+
+    def _departure(
+        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str], *, rebalance: bool
+    ) -> str | None:
+        """The node that a singleton should move to for the sake of balance, if any."""
+        assert wanted.assigned is not None
+        total, loads = _movable(pool, group), group.loads
+
+        def share(node: str) -> float:
+            return total * pool.weights[node] / pool.weight
+
+        if rebalance and group.to_fill is None:
+            arriving = (
+                1 - sum(loads[node] for node in pool.weights) / total
+            )  # each node gets its part of those
+            group.to_fill = dict.fromkeys(
+                node for node in pool.weights if loads[node] < share(node) * (1 / FACTOR - arriving)
+            )
+        node = None
+        if rebalance and group.to_fill and loads[wanted.assigned] > share(wanted.assigned):
+            node = self._pick(
+                wanted, group.to_fill, lambda node: node in nodes and loads[node] + 1 <= share(node)
+            )
+        if node is None and loads[wanted.assigned] > ceil(FACTOR * share(wanted.assigned)):
+            node = self._pick(wanted, nodes, lambda node: loads[node] < share(node))
+        return node
+
+    def _pick(
+        self, wanted: PlacementInput, nodes: Collection[str], fits: Callable[[str], bool]
+    ) -> str | None:
+        """One of the nodes that fit. Different singletons pick different ones."""
+        for count in (1, WALK):
+            for node in self._ring.owners(wanted.key, count):
+                if node in nodes and fits(node):
+                    return node
+        fitting = [node for node in nodes if fits(node)]
+        return fitting[hash64(wanted.name) % len(fitting)] if fitting else None
 
     def _group_key(self, wanted: PlacementInput) -> object:
+        pool = self._pool(wanted)
         if wanted.apart is not None:
             return wanted.apart
-        return (self._pool(wanted), wanted.kind) if wanted.partition else self._pool(wanted)
+        pinned = wanted.pin in pool.weights and wanted.pin not in wanted.excluded
+        return pool, pinned, wanted.kind if wanted.partition else None
 
     def _pool(self, wanted: PlacementInput) -> _Pool:
         pool = self._pools.get((wanted.kind, wanted.where))
         if pool is None:
             suitable = [one for one in self._members.values() if one.suits(wanted.kind, wanted.where)]
             nodes = frozenset(member.node for member in suitable)
-            pool = self._shared.get(nodes) or _Pool(suitable, self._rings.get(wanted.kind, _EMPTY))
+            pool = self._shared.get(nodes) or _Pool(suitable)
             self._pools[wanted.kind, wanted.where] = self._shared[nodes] = pool
-            self._rings[wanted.kind] = pool.ring
         return pool
-
-
-_EMPTY = Ring(())
 
 
 def _movable(pool: _Pool, group: _Group) -> int:
     """The number of singletons that the nodes of the pool share."""
     return len(group.nodes) - sum(group.loads[node] for node in pool.cordoned)
-
-
-def _arrival(wanted: PlacementInput, pool: _Pool, group: _Group, nodes: list[str]) -> str:
-    """The node for a singleton that has none. In a deploy, each new node is filled to its share, so that it can keep that."""
-    total, loads, weights = _movable(pool, group), group.loads, pool.weights
-    limit = total / pool.weight * (1 if pool.mixed else FACTOR)
-    node = _pick(wanted, pool, nodes, lambda node: loads[node] < limit * weights[node])
-    if node is None:  # the nodes that are left out have the room
-        more = total / sum(weights[node] for node in nodes)
-        node = _pick(wanted, pool, nodes, lambda node: loads[node] < more * weights[node])
-    return node or nodes[0]
-
-
-def _departure(
-    wanted: PlacementInput, pool: _Pool, group: _Group, nodes: list[str], *, rebalance: bool
-) -> str | None:
-    """The node that a singleton should move to for the sake of balance, if any."""
-    assert wanted.assigned is not None
-    total, loads = _movable(pool, group), group.loads
-
-    def share(node: str) -> float:
-        return total * pool.weights[node] / pool.weight
-
-    if rebalance and group.to_fill is None:
-        group.to_fill = {node for node in pool.weights if loads[node] < share(node) / FACTOR}
-    if loads[wanted.assigned] > ceil(FACTOR * share(wanted.assigned)):
-        return _pick(wanted, pool, nodes, lambda node: loads[node] < share(node))
-    if rebalance and group.to_fill and loads[wanted.assigned] > share(wanted.assigned):
-        node = pool.ring.owner(wanted.key)
-        if node in group.to_fill and node not in wanted.excluded and loads[node] + 1 <= share(node):
-            return node
-    return None
-
-
-def _pick(wanted: PlacementInput, pool: _Pool, nodes: list[str], fits: Callable[[str], bool]) -> str | None:
-    """One of the nodes that fit: that of the ring if possible. Different singletons pick different ones."""
-    node = pool.ring.owner(wanted.key)
-    if node is not None and node not in wanted.excluded and fits(node):
-        return node
-    fitting = [node for node in nodes if fits(node)]
-    return fitting[hash64(wanted.name) % len(fitting)] if fitting else None

@@ -116,21 +116,22 @@ class Planner:
         for name, fully in rebalance.items():
             if (assign := self._consider(name, now, rebalance=fully)) is not None:
                 found.append(assign)
-        # Until all have been considered, the waiting moves may be based on the previous members.
-        return found if self._rest else found + self._admit(now)
+        return found + self._admit(now)
 
     def looked_at_all(self) -> bool:
         """Whether nothing is left to consider for now."""
         return not (self._due or self._rest or self._uncounted or self._admits)
 
     def _count_slice(self) -> None:
-        """Count where some singletons are. Those without a live node will be considered first."""
-        for name in self._uncounted[-SLICE:]:
-            if (wanted := self._look(name)) is not None:
-                self._choice.count(wanted, wanted.assigned)
-                if wanted.assigned not in self._members:
-                    self._due[name] = None
-        del self._uncounted[-SLICE:]
+        """Count where some singletons are. Those that have to move will be considered first."""
+        choice, pools = self._choice, self._choice.pools + max(1, self._slice // 4)
+        for _ in range(min(SLICE, len(self._uncounted))):
+            if (wanted := self._look(self._uncounted.pop())) is not None:
+                choice.count(wanted, wanted.assigned)
+                if not choice.may_stay(wanted):
+                    self._due[wanted.name] = None
+            if choice.pools >= pools:
+                return
 
     def _consider(
         self, name: bytes, now: float, *, rebalance: bool, room: Pair | None = None

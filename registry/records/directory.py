@@ -206,7 +206,8 @@ class Directory:
             self.hosts[node] = now.host
         if self._listener is None:
             return
-        if before is not now and (now is None or not now.placed_like(before)):
+        hosts = any(one is not None and one.weight > 0 and one.exports for one in (before, now))
+        if hosts and (now is None or not now.placed_like(before)):
             self._listener.members_changed()
         if (before and before.host) != (now and now.host):
             names = [name for name, (where, _) in self.places.items() if where == node]

@@ -21,6 +21,7 @@ from contextlib import suppress
 from quorate.consensus import Put, StoreError, unchanged
 from quorate.core import DecodeError, NoProcess, Pid, Request, timeout
 from quorate.registry.entities.singleton import Parked, Singleton
+from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
@@ -440,7 +441,9 @@ class Offers:
                     [unchanged(key, revision)], [Put(key, encode_assignment(host.codec, me))]
                 )
 
-        if member.takes(want.kind, want.where) and want.pin in (None, me):
+        other = host.directory.members.get(node, member)
+        older = version_order(member.labels.version) < version_order(other.labels.version)
+        if member.takes(want.kind, want.where) and want.pin in (None, me) and not older:
             self._fetches[name] = fetches + 1
             host.transport.task(assign())
 

@@ -128,9 +128,10 @@ class OwnerStore:
         result = await self._groups.txn(session, guard, then, [Get(OWNERS + self._name)], timeout_s=ACQUIRE_S)
         return self._read(result.results[0]), result.revision
 
-    async def remove(self, fence: int) -> bool:
-        """Remove the singleton, if this ownership has not ended. Returns whether it is removed."""
-        return (await self._store.txn([self._owned(fence)], [Delete(WANTS + self._name)])).succeeded
+    async def remove(self, term: object, fence: int) -> None:
+        """Remove the singleton. Raises `ClaimLost` if this ownership has ended."""
+        if not (await self._store.txn([self._owned(fence)], [Delete(WANTS + self._name)])).succeeded:
+            raise ClaimLost(term, fence)
 
     async def release(
         self, fence: int, session: int, *, parked: ParkedState | None, failure: StartFailure | None

@@ -7,6 +7,7 @@ calls them for the effects of the state machines.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from quorate.consensus import StoreError
@@ -238,16 +239,14 @@ class RunnerBase:
         instance = self.instance
         if instance is None or instance.fence != fence or not self.gate(instance)():
             raise ClaimLost(self.term, fence)
-        if not await self.records.remove(fence):
-            raise ClaimLost(self.term, fence)
+        await instance.delete(partial(self.records.remove, self.term, fence))
         while self.machine.wanted and self.is_current(instance):
             await sleep(self.host.clock, LOOK_S)
-        await asyncio.sleep(0)  # so that the mailbox is held before the next message
 
     async def checkpoint(self, fence: int, state: object, merged: int | None = None) -> None:
         """See `Singleton.checkpoint`. If `reconcile` calls this, `merged` is the fence of the state that it merges."""
         instance = self.instance
-        if instance is None or instance.fence != fence or not self.gate(instance)():
+        if instance is None or instance.fence != fence or not instance.may_save or not self.gate(instance)():
             raise ClaimLost(self.term, fence)
         instance.began = None
         data = self.host.encode_state(state, "checkpoint")

@@ -170,7 +170,9 @@ async def remove(runner: RunnerBase, effect: o.Remove) -> None:
         return
     host = runner.host
     with suppress(CalleeExited):
-        if instance.begun:  # reentrant calls may wait for ever
+        if instance.retired:  # so it is held already
+            await instance.control.drained(host.clock, runner.patience_s())
+        elif instance.begun:  # reentrant calls may wait for ever
             await instance.hold_beside_reentrant(
                 host.clock, runner.patience_s, lambda: runner.is_current(instance)
             )

@@ -7,7 +7,9 @@ import pytest
 
 from quorate import (
     CalleeExited,
+    ClaimLost,
     ConfigError,
+    DoesNotStart,
     Exit,
     Exports,
     Name,
@@ -16,6 +18,7 @@ from quorate import (
     NotASingleton,
     Ref,
     Singleton,
+    every,
     factory,
     idempotent,
 )
@@ -64,6 +67,41 @@ class Job(Singleton[int], name="job"):
         raise Exit("gone")
 
 
+class Busy(Job):
+    @every(1)
+    async def work(self) -> None:
+        await asyncio.sleep(10)
+
+
+class Awkward(Job):
+    """Retires at awkward moments."""
+
+    idle_after_s = 5.0
+
+    async def take_over(self, state: int | None) -> None:  # type: ignore[override]  # `Singleton` allows both
+        self.count, self.leaves = state or 0, False
+        self.calls.append("take_over")
+        if self.name == "early":
+            await self.retire()
+
+    async def hand_over(self) -> int:  # type: ignore[override]  # as above
+        if self.leaves:
+            await self.retire()
+        return self.count
+
+    def leave_later(self) -> None:
+        self.leaves = True
+
+    async def finish_slowly(self) -> str:
+        await self.retire()
+        await asyncio.sleep(20)
+        return "done"
+
+    async def race(self) -> None:
+        _, saved = await asyncio.gather(self.retire(), self.checkpoint(7), return_exceptions=True)
+        raise Exit("gone", reply=isinstance(saved, ClaimLost))
+
+
 JOB = Name(Job, "x")
 both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entity"])
 
@@ -105,6 +143,11 @@ def test_a_factory_refuses_what_cannot_start_and_fixes_the_name() -> None:
 
     class Child(Job): ...
 
+    class Named(Singleton[None]):
+        def __init__(self, name: str = "default") -> None: ...
+
+    with pytest.raises(NotASingleton, match="by position"):
+        factory(Named, name="db")
     wrong: list[tuple[Any, ...]] = [(Job,), (Job, 1, 2), (Plain, 1), (int,)]
     for arguments in wrong:
         with pytest.raises(NotASingleton):
@@ -181,5 +224,42 @@ def test_a_repeated_call_never_claims_that_nothing_has_happened() -> None:
             with pytest.raises(CalleeExited) as raised:
                 await ref.call(Job.leave, for_good=True)
             assert isinstance(raised.value.__cause__, NoProcess)
+
+    simulate(main)
+
+
+def test_a_job_in_progress_does_not_keep_a_retired_singleton_answering() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[factory(Busy, "")]) as sim:
+            ref = (await sim.node("n1").singleton(Name(Busy, "x"))).within(30)
+            await sim.run_for(3)
+            await ref.call(Busy.finish)
+            with pytest.raises(NoProcess):
+                await ref.call(Busy.add)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("method", "reply"), [(Awkward.race, True), (Awkward.finish_slowly, "done"), (Awkward.leave_later, None)]
+)
+def test_the_state_of_a_retired_entity_does_not_come_back(method: Any, reply: object) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[factory(Awkward, "")]) as sim:
+            ref = sim.node("n1").entity(Awkward, "x").within(30)
+            await ref.call(Awkward.add)
+            assert await ref.call(method) == reply
+            await sim.run_for(15)
+            assert await ref.call(Awkward.add) == 1
+
+    simulate(main)
+
+
+def test_an_entity_that_retires_in_take_over_does_not_start() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[factory(Awkward, "")]) as sim:
+            with pytest.raises(DoesNotStart, match="retired"):
+                await sim.node("n1").entity(Awkward, "early").call(Awkward.add)
+            assert Job.calls == ["take_over"]
 
     simulate(main)

@@ -116,7 +116,7 @@ class World:
             )
             if self._is_pinned(wanted):
                 assert action.node == wanted.pin
-            elif not wanted.excluded:
+            elif not wanted.excluded and action.node != wanted.owner:
                 assert self.members[action.node].labels.version == max(
                     self.members[node].labels.version for node in able
                 )

@@ -160,3 +160,17 @@ def test_a_rolling_deploy_that_starts_each_new_node_first_moves_each_singleton_o
 def test_conditions_of_the_wrong_type_are_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="must be a"):
         Where(**wrong)
+
+
+def test_clients_that_come_and_go_do_not_keep_a_new_node_empty() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, members=2, exports=[Tally], start=False) as sim:
+            await start(sim, n1={})
+            await some(sim, "s", 6)
+            await start(sim, n2={})
+            for _ in range(3):
+                await start(sim, n3={"weight": 0})
+                await sim.stop("n3")
+            assert sim.node("n2").singletons.running() == 3
+
+    simulate(main)

@@ -164,10 +164,47 @@ def test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once(node
     world.check_balance()
 
 
+def test_after_a_deploy_in_place_the_last_node_gets_its_share() -> None:
+    world = running(500, "abcde", labels=Labels(version="1"))
+    for node in "abcde":
+        for now in (
+            replace(world.members[node], draining=True),
+            None,
+            member(node, labels=Labels(version="2")),
+        ):
+            world.change_members({node: now})
+            world.finish()
+    assert world.loads()["e"] == 100
+
+
+def test_a_drain_begins_before_all_other_singletons_have_been_considered() -> None:
+    world = running(4 * SLICE, "abcdefgh")
+    world.change_members({"a": member("a", draining=True)})
+    assert any(world.planner.next(world.now) for _ in range(5))  # four slices are for counting
+
+
+def test_pinned_singletons_do_not_count_towards_the_shares() -> None:
+    world = running(30, "ab")
+    for number in range(300):
+        world.change(b"p%d" % number, wanted(b"p%d" % number, pin="a"))
+    world.finish()
+    world.change_members({"c": member("c")})
+    assert world.finish() == world.loads()["c"] == 10
+
+
+def test_a_singleton_stays_if_the_target_of_its_move_dies() -> None:
+    world = World({node: member(node) for node in "abc"})
+    for owner in "abc":
+        world.change(b"x", wanted(b"x", assigned="gone", assigned_revision=2, owner=owner))
+        world.settle()
+        assert world.singletons[b"x"].assigned == owner
+
+
 def test_versions_are_ordered_as_people_read_them() -> None:
     versions = ["", "0.9", "1.9", "1.10a2", "1.10rc1", "1.10", "1.10.1", "2026-12-26"]
     assert all(version_order(low) < version_order(high) for low, high in pairwise(versions))
-    assert version_order("1.2+abc") == version_order("1.2+def")
+    assert version_order("1.2+abc") == version_order("1.2+def") == version_order("v1.2.0")
+    assert version_order("1.10.0rc1") < version_order("1.10")
 
 
 def test_siblings_are_spread_over_zones_and_close_up_when_one_is_removed() -> None:

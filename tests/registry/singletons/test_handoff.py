@@ -52,10 +52,10 @@ def test_singletons_spread_out_when_they_are_no_longer_pinned() -> None:
                 await singles["a"].get(Name(Ledger, key), pin=singles.full("b"))
                 await singles.runs_on(key, "b")
             await singles["a"].move("x", None)
-            await singles.until(lambda: singles.owner_or_none("x") in ("a", "c"))
-            await singles["a"].move("y", None)
             await singles.clock.pass_time(10.0)
-            assert singles.owner("y") == "b", "there was no reason to move it"
+            assert singles.owner("x") == "b", "there was no reason to move it"
+            await singles["a"].move("y", None)
+            await singles.until(lambda: singles.owner_or_none("y") in ("a", "c"))
 
     run(main())
 
