@@ -221,6 +221,16 @@ class HeldProcess:
         If `hand_over` is running already, wait for that call, because a second one may find the state given away.
         Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
+        assert self.server is not None
+        entities = self.server._quorate_entities() if self._handing is None else 0
+        if not entities:
+            return await self._hand_over(pacer, patience_s, encode)
+        async with pacer.room(entities):
+            return await self._hand_over(pacer, patience_s, encode)
+
+    async def _hand_over(
+        self, pacer: Pacer, patience_s: Callable[[], float], encode: Callable[[object], bytes]
+    ) -> Handed:
         control = self.control
         assert control is not None and control.dependents is not None
         if self._handing is None:

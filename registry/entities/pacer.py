@@ -6,13 +6,17 @@ states would be lost.
 
 So a node's `Pacer` resumes only a few of them in each turn, and has a time of its own, which stands still while their
 computing keeps the loop busy. A `Countdown` is a limit on that time.
+
+To stop an entity also takes work outside of its `hand_over`. So partitions take turns (`room`), and their time limits begin
+only then.
 """
 
 import asyncio
 import itertools
 import types
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from contextlib import asynccontextmanager
 from contextvars import Context
 from heapq import heappop, heappush
 from math import inf
@@ -25,6 +29,8 @@ T = TypeVar("T")
 STEP_S = 0.1  # the pacer's time advances by at most this much, however long a turn of the loop was
 TURN_S = 0.01  # of computing in one turn, after which no further coroutine is resumed
 WOKEN = 100  # coroutines that are resumed in one turn, at most, because the end of each causes work elsewhere
+ROOM = 1000  # entities that are stopped concurrently, before further partitions wait ...
+ROOM_S = 2.0  # ... for at most this long, because some entities may hang
 
 
 class Pacer:
@@ -44,6 +50,24 @@ class Pacer:
         self._sleepers = 0
         self._timer: Timer | None = None
         self._counts_from = 0.0  # the clock's time since which the current step counts
+        self._door = asyncio.Lock()
+        self._inside: dict[asyncio.Future[None], tuple[int, Countdown]] = {}  # see `room`; the oldest first
+
+    @asynccontextmanager
+    async def room(self, entities: int) -> AsyncIterator[None]:
+        """Wait until there is room to stop so many entities, and keep it during the block."""
+        done: asyncio.Future[None] = self._loop.create_future()
+        async with self._door:
+            while sum(count for count, _ in self._inside.values()) >= ROOM:
+                oldest, (_, countdown) = next(iter(self._inside.items()))
+                await countdown.wait(oldest)
+                self._inside.pop(oldest, None)
+            self._inside[done] = entities, Countdown(self, ROOM_S)
+        try:
+            yield
+        finally:
+            done.set_result(None)
+            self._inside.pop(done, None)
 
     @types.coroutine
     def paced(self, steps: Coroutine[Any, Any, T], countdown: "Countdown") -> Generator[Any, Any, T]:

@@ -187,6 +187,10 @@ class Singleton(GenServer, Generic[State]):
             raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot retire")
         await keeper.retire(self.fence)
 
+    def _quorate_entities(self) -> int:
+        """The number of entities that `hand_over` has to stop."""
+        return 0
+
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
 
