@@ -6,7 +6,7 @@ In three terminals, in an empty directory (`pip install fastapi uvicorn`):
     python document.py b
     python document.py c
 
-Open http://127.0.0.1:9201/notes and http://127.0.0.1:9202/notes, and add lines in both. Any other path is another document.
+Open http://127.0.0.1:9201/notes and http://127.0.0.1:9202/notes, and add lines in both. Any other word is another document.
 Kill any one server: the pages of the others go on after some seconds, with every line that they have shown.
 """
 
@@ -78,7 +78,7 @@ def application(letter: str, port: int) -> FastAPI:
             exports=[Document],
         )
     )
-    app = FastAPI(lifespan=opened)
+    app = FastAPI(lifespan=opened, openapi_url=None)
 
     def document(request: Request, name: str) -> quorate.Ref[Document]:
         node: quorate.Node = request.state.node

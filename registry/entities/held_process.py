@@ -101,9 +101,9 @@ class HeldProcess:
                     return True
                 if clock.monotonic() - began >= patience_s():
                     return False
-                if work is not None and not stops:
+                if work is not None and not stops and not self.retired:
                     work.release()
-                if control.reentrant_calls and wanted():
+                if control.reentrant_calls and wanted() and not self.retired:
                     control.release()
                     await sleep(clock, OPEN_S)
                 elif work is not None:
@@ -127,7 +127,7 @@ class HeldProcess:
             if last:
                 work.hold()
             jobs = set(work.running)
-            if jobs and self.control is not None:
+            if jobs and self.control is not None and not self.retired:
                 self.control.release()  # they may call their own singleton
             while not all(job.done() for job in jobs) and wanted():
                 if clock.monotonic() >= until():
@@ -221,16 +221,6 @@ class HeldProcess:
         If `hand_over` is running already, wait for that call, because a second one may find the state given away.
         Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
-        assert self.server is not None
-        entities = self.server._quorate_entities() if self._handing is None else 0
-        if not entities:
-            return await self._hand_over(pacer, patience_s, encode)
-        async with pacer.room(entities):
-            return await self._hand_over(pacer, patience_s, encode)
-
-    async def _hand_over(
-        self, pacer: Pacer, patience_s: Callable[[], float], encode: Callable[[object], bytes]
-    ) -> Handed:
         control = self.control
         assert control is not None and control.dependents is not None
         if self._handing is None:
@@ -238,7 +228,7 @@ class HeldProcess:
             await control.dependents.ended()
 
         async def hand(server: Singleton[Any]) -> Handed:
-            state = await release(server, control)
+            state = None if self.retired else await release(server, control)
             try:
                 return Handed(state, encode(state))
             except EncodeError as error:

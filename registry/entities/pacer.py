@@ -5,39 +5,38 @@ the node would lose its session. If their time limits ran by the clock, they wou
 states would be lost.
 
 So a node's `Pacer` resumes only a few of them in each turn, and has a time of its own, which stands still while their
-computing keeps the loop busy. A `Countdown` is a limit on that time.
-
-To stop an entity also takes work outside of its `hand_over`. So partitions take turns (`room`), and their time limits begin
-only then.
+computing keeps the loop busy, or entities still wait for their turn to stop. A `Countdown` is a limit on that time.
 """
 
 import asyncio
 import itertools
 import types
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import Context
 from heapq import heappop, heappush
 from math import inf
 from typing import Any, TypeVar
 
 from quorate.core import ProcessNode, Timer
+from quorate.registry.backlog import Backlog
 
 T = TypeVar("T")
 
 STEP_S = 0.1  # the pacer's time advances by at most this much, however long a turn of the loop was
 TURN_S = 0.01  # of computing in one turn, after which no further coroutine is resumed
 WOKEN = 100  # coroutines that are resumed in one turn, at most, because the end of each causes work elsewhere
-ROOM = 1000  # entities that are stopped concurrently, before further partitions wait ...
-ROOM_S = 2.0  # ... for at most this long, because some entities may hang
 
 
 class Pacer:
-    """See the module. `now_s` is its time, which advances only while a `Countdown` is waiting."""
+    """See the module. `now_s` is its time, which advances only while a `Countdown` is waiting.
 
-    def __init__(self, node: ProcessNode) -> None:
+    `entities` holds the entities that are about to stop.
+    """
+
+    def __init__(self, node: ProcessNode, entities: Backlog) -> None:
         self.now_s = 0.0
+        self._entities = entities
         self._clock = node.runtime.clock
         self._scheduler = node.kernel.scheduler
         self._loop = node.kernel.loop
@@ -50,24 +49,6 @@ class Pacer:
         self._sleepers = 0
         self._timer: Timer | None = None
         self._counts_from = 0.0  # the clock's time since which the current step counts
-        self._door = asyncio.Lock()
-        self._inside: dict[asyncio.Future[None], tuple[int, Countdown]] = {}  # see `room`; the oldest first
-
-    @asynccontextmanager
-    async def room(self, entities: int) -> AsyncIterator[None]:
-        """Wait until there is room to stop so many entities, and keep it during the block."""
-        done: asyncio.Future[None] = self._loop.create_future()
-        async with self._door:
-            while sum(count for count, _ in self._inside.values()) >= ROOM:
-                oldest, (_, countdown) = next(iter(self._inside.items()))
-                await countdown.wait(oldest)
-                self._inside.pop(oldest, None)
-            self._inside[done] = entities, Countdown(self, ROOM_S)
-        try:
-            yield
-        finally:
-            done.set_result(None)
-            self._inside.pop(done, None)
 
     @types.coroutine
     def paced(self, steps: Coroutine[Any, Any, T], countdown: "Countdown") -> Generator[Any, Any, T]:
@@ -156,7 +137,8 @@ class Pacer:
 
     def _end_step(self, timer: Timer) -> None:
         if timer is self._timer:
-            self.now_s += min(STEP_S, max(0.0, self._clock.monotonic() - self._counts_from))
+            if self._entities.empty:
+                self.now_s += min(STEP_S, max(0.0, self._clock.monotonic() - self._counts_from))
             while self._alarms and self._alarms[0][0] <= self.now_s:
                 if not (alarm := heappop(self._alarms)[2]).done():
                     self._queue.append(alarm)  # thousands may be due together

@@ -88,9 +88,6 @@ class Partition(Singleton[Left]):
             around.store, around.groups, around.name, around.session, lambda: self.fence, around.may_lack
         )
 
-    def _quorate_entities(self) -> int:
-        return len(self._active)
-
     # Messages
 
     def accept(self, request: Request) -> bool:

@@ -156,7 +156,7 @@ class Singleton(GenServer, Generic[State]):
         the merged state before. A checkpoint that is made here counts as containing the parked state, so
         merge first.
         """
-        if self._quorate_keeper is not None:
+        if self._quorate_keeper is not None and parked.state is not None:
             self._quorate_keeper.dropped(parked)
         return None
 
@@ -186,10 +186,6 @@ class Singleton(GenServer, Generic[State]):
         if keeper is None:
             raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot retire")
         await keeper.retire(self.fence)
-
-    def _quorate_entities(self) -> int:
-        """The number of entities that `hand_over` has to stop."""
-        return 0
 
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()

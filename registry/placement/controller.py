@@ -102,7 +102,7 @@ class Controller:
         if self._store.leads():
             for name in failed:
                 self.changed(name)
-            for name in ended:
+            for name in (*failed, *ended):
                 self._planner.rebalance(name)
             self._run_soon()
         else:

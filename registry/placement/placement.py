@@ -96,7 +96,7 @@ class Planner:
         self._due[name] = None
 
     def rebalance(self, name: bytes) -> None:
-        """Consider a singleton as if the members had changed, because it may run on more nodes now."""
+        """Consider a singleton as if the members had changed, because it may run on more nodes now, or its move failed."""
         self._rest.append(name)
 
     def next(self, now: float) -> list[Assign]:

@@ -68,7 +68,7 @@ class HostContext:
         self.ref = ref
         self.entity_ref = entity_ref
         self.entity_backlog = Backlog(self.clock)  # of entities to stop
-        self.pacer = Pacer(node)
+        self.pacer = Pacer(node, self.entity_backlog)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that have not started yet."""
         self.in_hand: set[tuple[bytes, int]] = set()

@@ -22,7 +22,7 @@ from .context import HostContext, some_singletons
 from .instance import Instance
 from .owner_store import OwnerStore
 from .ownership_machine import Phase
-from .runner_base import MOVED, RETRY_S, RunnerBase
+from .runner_base import LOOK_S, MOVED, RETRY_S, RunnerBase
 
 log = logging.getLogger("quorate.registry")
 
@@ -169,6 +169,8 @@ async def remove(runner: RunnerBase, effect: o.Remove) -> None:
         runner.send_message(runner.machine.exited, instance.fence)
         return
     host = runner.host
+    while instance.retiring and not instance.over:  # the record may be gone before `retire` has its reply
+        await sleep(host.clock, LOOK_S)
     with suppress(CalleeExited):
         if instance.retired:  # so it is held already
             await instance.control.drained(host.clock, runner.patience_s())

@@ -30,6 +30,7 @@ from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim, Registry
+from quorate.registry.backlog import Backlog
 from quorate.registry.entities.held_process import Handed
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.records.parking import ParkedState, Parking
@@ -329,7 +330,7 @@ def a_singleton_that_has_handed_over_handles_nothing() -> bool:
                 clock=world.clock,
                 now=world.clock.monotonic,
                 config=SimpleNamespace(drain_s=1.0),
-                pacer=Pacer(await world.node("pacing@host:1")),
+                pacer=Pacer(await world.node("pacing@host:1"), Backlog(world.clock)),
             )
             runner = object.__new__(SingletonRunner)  # of which nothing but these is looked at
             runner.host, runner.term = cast(Host, host), "name"

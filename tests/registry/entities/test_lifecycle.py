@@ -21,6 +21,7 @@ from quorate import (
     every,
     factory,
     idempotent,
+    reentrant,
 )
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import CHECKPOINTS, ENTITIES, WANTS, encode_name
@@ -71,6 +72,21 @@ class Busy(Job):
     @every(1)
     async def work(self) -> None:
         await asyncio.sleep(10)
+
+    def hand_over(self) -> int:
+        self.calls.append("hand_over")
+        return self.count
+
+    @reentrant
+    async def poll(self) -> str:
+        await asyncio.sleep(2)
+        return "news"
+
+    @reentrant
+    async def finish_soon(self) -> None:
+        await asyncio.sleep(0.5)
+        await self.retire()
+        await asyncio.sleep(2)
 
 
 class Awkward(Job):
@@ -261,5 +277,32 @@ def test_an_entity_that_retires_in_take_over_does_not_start() -> None:
             with pytest.raises(DoesNotStart, match="retired"):
                 await sim.node("n1").entity(Awkward, "early").call(Awkward.add)
             assert Job.calls == ["take_over"]
+
+    simulate(main)
+
+
+def test_reentrant_calls_of_a_singleton_that_retires_get_their_replies() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[factory(Busy, "")]) as sim:
+            ref = (await sim.node("n1").singleton(Name(Busy, "x"))).within(30)
+            assert list(await asyncio.gather(ref.call(Busy.poll), ref.call(Busy.finish))) == ["news", 0]
+
+    simulate(main)
+
+
+def test_a_singleton_that_retires_while_its_node_stops_does_nothing_more() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[factory(Busy, "")]) as sim:
+            await sim.run_for(3)
+            ref = (await sim.node("n1").singletons.get(Name(Busy, "x"), pin=sim.full("n2"))).within(30)
+            await sim.run_for(3)
+            finishing = asyncio.ensure_future(ref.call(Busy.finish_soon))
+            await sim.run_for(0.1)
+            stopping = asyncio.ensure_future(sim.stop("n2", drain_s=None))
+            await sim.run_for(1)
+            with pytest.raises(NoProcess):
+                await ref.call(Busy.describe)
+            await asyncio.gather(finishing, stopping)
+            assert Job.calls == []
 
     simulate(main)

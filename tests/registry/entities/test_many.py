@@ -8,7 +8,6 @@ import pytest
 from quorate import ProcessConfig, Singleton
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
-from quorate.registry.entities import pacer
 from quorate.registry.records import keys
 from quorate.registry.singletons import service
 
@@ -32,7 +31,6 @@ class Tally(Singleton[int]):
 def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "HostConfig", partial(HostConfig, park_s=5 / FACTOR))
     monkeypatch.setattr(keys, "PARTITIONS", keys.PARTITIONS // FACTOR)
-    monkeypatch.setattr(pacer, "ROOM", pacer.ROOM // FACTOR)
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[Tally], start=False) as sim:
