@@ -1,6 +1,6 @@
 """Chooses the node for one singleton: consistent hashing with bounded loads, in which a singleton tends to stay. Pure.
 
-The *pool* of a singleton are the nodes that export its class, meet its conditions and take singletons. Singletons with the
+The *pool* of a singleton is the set of nodes that export its class, meet its conditions and take singletons. Singletons with the
 same pool are a *group*, and so are the partitions of one class. Pinned singletons do not count. Each node has a *share*
 of a group, by its weight. The first of these rules that applies decides:
 

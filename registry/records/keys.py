@@ -3,7 +3,7 @@
     n/<name>   [pid, metadata, attempt]                   in the session of the owner's node
     m/<node>   a member record                            in the session of that node
     sw/<name>  which singleton is wanted                  durable
-    sa/<name>  the node it is assigned to                 durable, written by controllers, mostly
+    sa/<name>  the node it is assigned to                 durable, written by controllers and `Offers._fetch`
     so/<name>  its owner                                  in the session of the owner's node
     sc/<name>  its last checkpoint                        durable, written by owners
     sf/<name>  why it does not start                      in the session of the node that tries

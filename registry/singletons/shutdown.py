@@ -226,10 +226,10 @@ def report_unsaved(host: HostContext) -> None:
 
 
 async def stay_for_others(host: HostContext, until: float) -> None:
-    """Wait, at most `until` then, while other nodes may need this voter to save their states.
+    """Wait while other nodes may need this voter in order to save their states. `until` is the deadline.
 
-    A voter that sees its own record say that it stops also sees all earlier records. So if a majority stops, at least one of
-    them knows that it is needed.
+    The voter first waits until the store lists it as stopping. Then it also knows of all voters that began to stop before it. So
+    if a majority stops, at least one of them knows that it is needed.
     """
     if host.node.name not in host.store.status().voters or not (_guests(host) or _other_owners(host)):
         return

@@ -345,16 +345,19 @@ def test_a_copy_that_etcd_can_no_longer_bring_up_to_date_step_by_step_is_told_th
             await cluster.until(lambda: other.peek(b"gone").value)
             seen: list[Event] = []
             other.watch(b"", seen.extend)
-            follow, held = other._mirror._follow, asyncio.Event()
+            follow, listed, held = other._mirror._follow, asyncio.Event(), asyncio.Event()
 
             async def later() -> bool:
+                listed.set()
                 await held.wait()
                 return await follow()
 
             vars(other._mirror)["_follow"] = later
-            for task in [task for task in other._tasks if "Mirror.run" in repr(task)]:
-                task.cancel()
-            other._start(other._mirror.run())
+            (following,) = [task for task in other._tasks if "._follow()" in repr(task)]
+            following.cancel()
+            await asyncio.wait([following])
+            other._start(other._follow())
+            await listed.wait()
             for number in range(3):
                 await store.txn([], [Put(b"changed", b"%d" % number)])
             revision = (await store.txn([], [Delete(b"gone"), Put(b"new", b"")])).revision
@@ -362,6 +365,7 @@ def test_a_copy_that_etcd_can_no_longer_bring_up_to_date_step_by_step_is_told_th
             await store._connection.write(
                 lambda channel: rpc.KVStub(channel).Compact, request, store._deadline(None)
             )
+            assert seen == [], "the copy was not held back"
             held.set()
             await cluster.until(lambda: other.peek(b"new").value)
             assert {event.key: event.now and event.now.value for event in seen} == {
