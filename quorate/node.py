@@ -23,14 +23,12 @@ from quorate.consensus import (
     SNAPSHOT_AFTER_BYTES,
     DataDir,
     NoQuorum,
-    RaftStore,
     Store,
     Timing,
     Watch,
     open_data_dir,
 )
 from quorate.consensus.engines.etcd.address import EtcdAddress
-from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.core import (
     Application,
     ApplicationFailed,
@@ -38,9 +36,7 @@ from quorate.core import (
     Discovery,
     LinkConfig,
     Links,
-    NoProcess,
     Peer,
-    Pid,
     ProcessConfig,
     ProcessNode,
     Ref,
@@ -59,13 +55,10 @@ from quorate.registry import (
     Registry,
     Singleton,
     Singletons,
-    names_page,
 )
 
 from . import inspection
-from .backups import Backups
 from .cluster_store import (
-    REPLICATED,
     AnyStore,
     Role,
     features_of,
@@ -75,12 +68,11 @@ from .cluster_store import (
     warn_of_peer,
 )
 from .members import Member, Members, checked_labels, warn_of_loopback
-from .outage import MAJORITY_LOST, Outage, cookie_refused, until_available, what_is_missing
+from .operations import Operations
+from .outage import Outage, cookie_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 
 log = logging.getLogger("quorate.node")
-
-SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate names` lists all
 
 S = TypeVar("S", bound=Singleton[Any])
 T = TypeVar("T")
@@ -230,7 +222,7 @@ class Node(ProcessNode):
         self._outage: Outage | None = None
         self._failed: Exception | None = None
         self._failure: asyncio.Event | None = None
-        self._make_operations()
+        self._operations = Operations(self, self, self._why_not_ready)
 
     # -- the parts -----------------------------------------------------------------------------------------
 
@@ -322,6 +314,22 @@ class Node(ProcessNode):
         if self._store.session.valid():
             return Health(live=True, ready=True)
         return Health(live=True, ready=False, why=self._why_not_ready())
+
+    def status(self, *, limit: int | None = None) -> dict[str, Any]:
+        """Describe the node, its store and at most `limit` singletons as plain values, as in `quorate status`."""
+        store = self._store.status() if self._store is not None else None
+        shown = self._singletons.status(limit) if self._singletons is not None else []
+        return {
+            "name": self.name,
+            "creation": self.creation,
+            "nodes": self.nodes(),
+            "processes": len(self.processes()),
+            "store": asdict(store) | {"voters": list(store.voters)} if store is not None else None,
+            "session_valid_for_s": self._store.session.valid_for_s() if self._store is not None else 0.0,
+            "singletons": [inspection.singleton(one) for one in shown],
+            "waits_for": self.health().why,
+            "more_singletons": self._singletons.count() - len(shown) if self._singletons is not None else 0,
+        }
 
     def _why_not_ready(self, *, briefly: bool = False) -> str:
         links = None if briefly else self._layer
@@ -435,7 +443,7 @@ class Node(ProcessNode):
             self._failure.set()
 
     async def _shut(self) -> None:
-        self._backups.drop()
+        self._operations.close()
         if self._outage is not None:
             self._outage.stop()
         if self._singletons is not None:
@@ -468,127 +476,3 @@ class Node(ProcessNode):
         if part is None:
             raise RuntimeError(f"node {self.name} is not open: use `async with node:`")
         return part
-
-    # -- operations for the command line -------------------------------------------------------------------
-
-    def _make_operations(self) -> None:
-        self.admin.add("status", self._op_status)
-        self.admin.add("names", self._op_names)
-        self.admin.add("whereis", self._op_whereis)
-        self.admin.add("move", self._op_move)
-        self.admin.add("change_singleton", self._op_change_singleton)
-        self.admin.add("cordon", self._op_cordon)
-        self.admin.add("drain", self._op_drain)
-        self._backups = Backups(self.runtime.clock, self._take_backup)
-        self.admin.add("backup", self._backups.part)
-        self.admin.add("health", self._op_health)
-        self.admin.add("members", self._op_members)
-        self.admin.add("change_voters", self._op_change_voters)
-        self.admin.add("processes", self._op_processes)
-        self.admin.add("process", self._op_process)
-
-    async def _op_status(self, _: Any) -> object:
-        return self.status(limit=SHOWN_SINGLETONS)
-
-    def status(self, *, limit: int | None = None) -> dict[str, Any]:
-        """Describe the node, its store and at most `limit` singletons as plain values, as in `quorate status`."""
-        store = self._store.status() if self._store is not None else None
-        shown = self._singletons.status(limit) if self._singletons is not None else []
-        return {
-            "name": self.name,
-            "creation": self.creation,
-            "nodes": self.nodes(),
-            "processes": len(self.processes()),
-            "store": asdict(store) | {"voters": list(store.voters)} if store is not None else None,
-            "session_valid_for_s": self._store.session.valid_for_s() if self._store is not None else 0.0,
-            "singletons": [inspection.singleton(one) for one in shown],
-            "waits_for": self.health().why,
-            "more_singletons": self._singletons.count() - len(shown) if self._singletons is not None else 0,
-        }
-
-    async def _op_health(self, _: Any) -> object:
-        return asdict(self.health())
-
-    async def _take_backup(self) -> bytes:
-        if not isinstance(self.store, RaftStore):
-            raise ConfigError(f"{self.name} has no log. Ask a node that has one; for etcd, use etcdctl")
-        try:
-            return encode_backup(await self.store.backup())
-        except NoQuorum as error:
-            raise NoQuorum(f"no backup was made: {error}{MAJORITY_LOST}") from error
-
-    async def _op_members(self, _: Any) -> object:
-        """List the nodes that use the store. If another node leads, return `{"elsewhere": node}`."""
-        store, leader = self.store, self.store.status().leader
-        if store.status().engine not in REPLICATED:
-            return [inspection.member(member, leader) for member in self.members()]
-        if not isinstance(store, RaftStore) or leader not in (None, self.name):
-            return self._led_by(leader)
-        listed = {member.node: member for member in self.members()}
-        found = [asdict(member) | inspection.labels(listed.get(member.node)) for member in store.members()]
-        return found if leader else {"members": found, "problem": self._no_leader()}
-
-    async def _op_change_voters(self, args: Any) -> object:
-        action, names, dry_run, force = args
-        store = self.store
-        if isinstance(store, RaftStore) and store.status().role == "leader":
-            return await store.change_voters(str(action), names, dry_run=bool(dry_run), force=bool(force))
-        if (engine := store.status().engine) not in REPLICATED:
-            raise ConfigError(f"{self.name} cannot change who votes, because its store is {engine}")
-        return self._led_by(store.status().leader)
-
-    def _led_by(self, leader: str | None) -> dict[str, str]:
-        if leader is None:
-            raise NoQuorum(self._no_leader())
-        return {"elsewhere": leader}
-
-    def _no_leader(self) -> str:
-        voters = ", ".join(self.store.status().voters) or "not known"
-        text = f"no leader is known to {self.name} (voters: {voters}): {self._why_not_ready()}"
-        return text.removesuffix(MAJORITY_LOST) + MAJORITY_LOST
-
-    async def _op_names(self, args: Any) -> object:
-        prefix, after = args
-        page, after = await names_page(self.store, self.kernel.codec, str(prefix), after)
-        return {"names": [inspection.listed(one) for one in page], "after": after}
-
-    async def _op_whereis(self, name: Any) -> object:
-        entry = await self.registry.lookup(name)
-        if entry is not None:
-            return inspection.registered(entry)
-        found = self.singletons.status_of(name)
-        return inspection.singleton(found) if found is not None else None
-
-    async def _op_processes(self, limit: Any) -> object:
-        return await inspection.busiest(self, int(limit))
-
-    async def _op_process(self, args: Any) -> object:
-        """Describe a process of this node. For one of another node, return `{"elsewhere": node}`."""
-        text, state = str(args[0]), bool(args[1])
-        try:
-            return inspection.one(self, text, state=state)
-        except NoProcess:
-            owner = inspection.owner_of(self, self.registry, self.singletons, text)
-            if owner is None:
-                raise
-        if isinstance(owner, Pid) and owner.node == self.name:
-            return inspection.one(self, str(owner), state=state)
-        return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}
-
-    async def _op_move(self, args: Any) -> object:
-        name, node = args
-        await self.singletons.move(name, node)
-        return None
-
-    async def _op_change_singleton(self, args: Any) -> object:
-        await self.singletons.change(*args)
-        return None
-
-    async def _op_cordon(self, cordoned: Any) -> object:
-        self.singletons.cordoned = cordoned
-        return self.name
-
-    async def _op_drain(self, deadline_s: Any) -> object:
-        """Drain the node. The program decides when to close it. `quorate node` replaces this operation."""
-        report = await self.drain(float(deadline_s))
-        return {"handed_over": report.handed_over, "left": [str(name) for name in report.left], "ends": False}

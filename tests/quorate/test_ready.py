@@ -113,7 +113,7 @@ def test_when_two_of_three_data_directories_are_lost_the_third_node_says_how_to_
             with pytest.raises(
                 quorate.NoQuorum, match=r"no backup was made: .* see `quorate recover --help`"
             ):
-                await sim.node("n1")._take_backup()
+                await sim.node("n1")._operations._take_backup()
 
     simulate(main)
 

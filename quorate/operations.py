@@ -1,0 +1,188 @@
+"""What a node does for the command line: its operations, by the names that `quorate/cli/` sends."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from typing import Any, Protocol
+
+from quorate.consensus import NoQuorum, RaftStore, Store
+from quorate.consensus.engines.raft.backup import encode_backup
+from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
+from quorate.registry import DrainReport, Registry, Singletons, names_page
+
+from . import inspection
+from .cluster_store import REPLICATED
+from .members import Member
+from .outage import MAJORITY_LOST
+
+SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate names` lists all
+PART_BYTES = 1 << 20  # of a backup, in one message
+KEPT_S = 60.0  # after the last request for a part
+
+
+class Parts(Protocol):
+    """What a `Node` has beside its processes."""
+
+    @property
+    def store(self) -> Store: ...
+
+    @property
+    def registry(self) -> Registry: ...
+
+    @property
+    def singletons(self) -> Singletons: ...
+
+    def members(self) -> list[Member]: ...
+
+    def status(self, *, limit: int | None = None) -> dict[str, Any]: ...
+
+    def health(self) -> Any: ...
+
+    async def drain(self, deadline_s: float = ...) -> DrainReport: ...
+
+
+class Operations:
+    """Adds the operations to a node. Their arguments and results are plain values."""
+
+    def __init__(self, node: ProcessNode, parts: Parts, why_not_ready: Callable[[], str]) -> None:
+        self._node = node
+        self._parts = parts
+        self._why_not_ready = why_not_ready
+        self._backups = Backups(node.runtime.clock, self._take_backup)
+        node.admin.add("backup", self._backups.part)
+        node.admin.add("status", self._status)
+        node.admin.add("names", self._names)
+        node.admin.add("whereis", self._whereis)
+        node.admin.add("move", self._move)
+        node.admin.add("change_singleton", self._change_singleton)
+        node.admin.add("cordon", self._cordon)
+        node.admin.add("drain", self._drain)
+        node.admin.add("health", self._health)
+        node.admin.add("members", self._members)
+        node.admin.add("change_voters", self._change_voters)
+        node.admin.add("processes", self._processes)
+        node.admin.add("process", self._process)
+
+    def close(self) -> None:
+        self._backups.drop()
+
+    async def _status(self, _: Any) -> object:
+        return self._parts.status(limit=SHOWN_SINGLETONS)
+
+    async def _health(self, _: Any) -> object:
+        return asdict(self._parts.health())
+
+    async def _take_backup(self) -> bytes:
+        if not isinstance(self._parts.store, RaftStore):
+            raise ConfigError(f"{self._node.name} has no log. Ask a node that has one; for etcd, use etcdctl")
+        try:
+            return encode_backup(await self._parts.store.backup())
+        except NoQuorum as error:
+            raise NoQuorum(f"no backup was made: {error}{MAJORITY_LOST}") from error
+
+    async def _members(self, _: Any) -> object:
+        """List the nodes that use the store. If another node leads, return `{"elsewhere": node}`."""
+        store, leader = self._parts.store, self._parts.store.status().leader
+        if store.status().engine not in REPLICATED:
+            return [inspection.member(member, leader) for member in self._parts.members()]
+        if not isinstance(store, RaftStore) or leader not in (None, self._node.name):
+            return self._led_by(leader)
+        listed = {member.node: member for member in self._parts.members()}
+        found = [asdict(member) | inspection.labels(listed.get(member.node)) for member in store.members()]
+        return found if leader else {"members": found, "problem": self._no_leader()}
+
+    async def _change_voters(self, args: Any) -> object:
+        action, names, dry_run, force = args
+        store = self._parts.store
+        if isinstance(store, RaftStore) and store.status().role == "leader":
+            return await store.change_voters(str(action), names, dry_run=bool(dry_run), force=bool(force))
+        if (engine := store.status().engine) not in REPLICATED:
+            raise ConfigError(f"{self._node.name} cannot change who votes, because its store is {engine}")
+        return self._led_by(store.status().leader)
+
+    def _led_by(self, leader: str | None) -> dict[str, str]:
+        if leader is None:
+            raise NoQuorum(self._no_leader())
+        return {"elsewhere": leader}
+
+    def _no_leader(self) -> str:
+        voters = ", ".join(self._parts.store.status().voters) or "not known"
+        text = f"no leader is known to {self._node.name} (voters: {voters}): {self._why_not_ready()}"
+        return text.removesuffix(MAJORITY_LOST) + MAJORITY_LOST
+
+    async def _names(self, args: Any) -> object:
+        prefix, after = args
+        page, after = await names_page(self._parts.store, self._node.kernel.codec, str(prefix), after)
+        return {"names": [inspection.listed(one) for one in page], "after": after}
+
+    async def _whereis(self, name: Any) -> object:
+        entry = await self._parts.registry.lookup(name)
+        if entry is not None:
+            return inspection.registered(entry)
+        found = self._parts.singletons.status_of(name)
+        return inspection.singleton(found) if found is not None else None
+
+    async def _processes(self, limit: Any) -> object:
+        return await inspection.busiest(self._node, int(limit))
+
+    async def _process(self, args: Any) -> object:
+        """Describe a process of this node. For one of another node, return `{"elsewhere": node}`."""
+        text, state = str(args[0]), bool(args[1])
+        try:
+            return inspection.one(self._node, text, state=state)
+        except NoProcess:
+            owner = inspection.owner_of(self._node, self._parts.registry, self._parts.singletons, text)
+            if owner is None:
+                raise
+        if isinstance(owner, Pid) and owner.node == self._node.name:
+            return inspection.one(self._node, str(owner), state=state)
+        return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}
+
+    async def _move(self, args: Any) -> object:
+        name, node = args
+        await self._parts.singletons.move(name, node)
+        return None
+
+    async def _change_singleton(self, args: Any) -> object:
+        await self._parts.singletons.change(*args)
+        return None
+
+    async def _cordon(self, cordoned: Any) -> object:
+        self._parts.singletons.cordoned = cordoned
+        return self._node.name
+
+    async def _drain(self, deadline_s: Any) -> object:
+        """Drain the node. The program decides when to close it. `quorate node` replaces this operation."""
+        report = await self._parts.drain(float(deadline_s))
+        return {"handed_over": report.handed_over, "left": [str(name) for name in report.left], "ends": False}
+
+
+class Backups:
+    """Keeps the last backup that `take` has made until it was sent."""
+
+    def __init__(self, clock: Clock, take: Callable[[], Awaitable[bytes]]) -> None:
+        self._clock = clock
+        self._take = take
+        self._number = 0
+        self._data = b""
+        self._timer: Timer | None = None
+
+    async def part(self, args: Any) -> object:
+        """Return a part of backup `number` from `offset` on. With the number 0, make a new backup first."""
+        number, offset = map(int, args)
+        if number == 0:
+            data = await self._take()
+            self._number += 1
+            self._data = data
+        elif number != self._number or not self._data:
+            raise ConfigError("another backup was made meanwhile, or this one took too long: begin again")
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._clock.call_later(KEPT_S, self.drop)
+        part = self._data[offset : offset + PART_BYTES]
+        return {"number": self._number, "size": len(self._data), "part": part}
+
+    def drop(self) -> None:
+        """Free the memory."""
+        self._data = b""
+        if self._timer is not None:
+            self._timer.cancel()
