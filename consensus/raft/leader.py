@@ -8,7 +8,9 @@ together with one of this term (Raft paper 5.4.2, figure 8). A read is confirmed
 sent after the read.
 """
 
+from collections import deque
 from collections.abc import Sequence
+from math import ceil
 
 from .config import RaftConfig
 from .core import Patience
@@ -30,6 +32,12 @@ from .types import Change, Configuration, EntryBatch, NodeId, ProposalRefused, R
 
 DISK_PATIENCE = 4
 """A leader steps down when it has waited for its own disk for this many election timeouts."""
+
+LAG_LIMIT = 2
+"""A reply is prompt if it arrives within this many election timeouts of its round."""
+
+LAG_PATIENCE = 4
+"""A leader steps down when no quorum has replied promptly for this many election timeouts."""
 
 
 class Transfer:
@@ -61,6 +69,8 @@ class Leader:
         self._change: Change | None = None
         self._heartbeat_at = now
         self._heartbeat_due = True
+        # The round before each recent heartbeat. Heartbeats measure the lag, so a late event loop allows more of it.
+        self._recent_rounds = deque([round_], ceil(LAG_LIMIT * config.election_s / config.heartbeat_s) + 1)
         self._stall = Stall()  # of this replica's own disk
         self.forgetful: tuple[NodeId, int] | None = None  # see `Raft.take_forgetful`
         self._uncommitted_bytes = journal.log.size_bytes(journal.commit_index + 1, journal.log.last_index)
@@ -176,8 +186,8 @@ class Leader:
     def tick(self, now: float) -> bool:
         """Do what is due. Returns False if this replica must step down.
 
-        That is so if no quorum has been in contact for an election timeout, if its own disk hangs, or if it is no
-        longer a voter.
+        That is so if no quorum has been in contact for an election timeout, if the replies of a quorum keep arriving
+        late, if its own disk hangs, or if it is no longer a voter.
         """
         if now >= self._step_down_at(now):
             return False
@@ -188,6 +198,9 @@ class Leader:
             silence_s = self._stall.look(self._journal.awaited) * self._config.heartbeat_s
             if silence_s >= DISK_PATIENCE * self._config.election_s:
                 return False
+            if self._lags(now):
+                return False
+            self._recent_rounds.append(self.round)
             self._heartbeat_due = True
             self._heartbeat_at = now + self._config.heartbeat_s
         if self.transfer is not None and now >= self.transfer.deadline:
@@ -199,6 +212,16 @@ class Leader:
     def _step_down_at(self, now: float) -> float:
         """Until when a quorum must be in contact again."""
         return self.quorum_contact(now) + self._config.election_s + self._patience.extra_s
+
+    def _lags(self, now: float) -> bool:
+        """Whether no quorum has replied promptly for too long, for example because this node reads slowly.
+
+        Such a leader commits too late for its clients, while its heartbeats keep the others from replacing it.
+        """
+        times = {peer: progress.prompt_contact for peer, progress in self.peers.items()}
+        times[self._config.id] = now
+        since = quorum_value(self._journal.membership.current, times, float("-inf"))
+        return now >= since + LAG_PATIENCE * self._config.election_s + self._patience.extra_s
 
     def _removed(self) -> bool:
         """The configuration without this replica is committed (Raft paper, section 6)."""
@@ -383,6 +406,8 @@ class Leader:
     def answered(self, progress: Progress, round_: int, now: float) -> None:
         """Any reply in this term: the peer is alive, and had not entered a later term when it saw that round."""
         progress.contact = max(progress.contact, now)
+        if round_ > self._recent_rounds[0] or progress.receives_bulk(self._config):
+            progress.prompt_contact = progress.contact
         if self._change is not None and progress.peer in self._change.lost:
             self._change = None  # this voter replies, so it has not lost its disk
         if round_ > progress.acked_round:

@@ -30,6 +30,7 @@ class Progress:
         "offset_acked",
         "offset_sent",
         "peer",
+        "prompt_contact",
         "snapshot",
         "state",
     )
@@ -41,6 +42,7 @@ class Progress:
         self.applied_index = 0
         self.next_index = next_index
         self.contact = now  # at first, it has time to reply
+        self.prompt_contact = now  # the same, without replies that were late for no known reason
         self.acked_round = 0  # latest round that it replied to
         self.asked_round = 0  # round of the last entries, probe or chunks sent; 0: no reply is awaited
         self.fresh_round = 0  # refusals of earlier rounds are about messages that no longer matter
@@ -100,6 +102,10 @@ class Progress:
             and len(self._inflight) < config.max_inflight
             and self._inflight_bytes < config.max_inflight_bytes
         )
+
+    def receives_bulk(self, config: RaftConfig) -> bool:
+        """Whether a snapshot or a full batch is in flight. That delays its replies, whichever replica leads."""
+        return self.state is PeerState.SNAPSHOT or self._inflight_bytes >= config.max_batch_bytes
 
     def sent(self, last_index: int, size_bytes: int, commit_index: int, round_: int) -> None:
         """Entries up to `last_index` were sent, with `size_bytes` of data."""

@@ -1,0 +1,122 @@
+"""A leader whose followers keep replying, but late: when it steps down, and when that would not help."""
+
+from collections import deque
+from collections.abc import Callable
+
+import pytest
+
+from quorate.consensus.raft import PeerState, Raft, Role
+
+from .harness import ELECTION_S, HEARTBEAT_S, Cluster, Packet
+
+STEP_S = HEARTBEAT_S * 1.001  # every step has a heartbeat, however the times are rounded
+
+
+class SlowReader:
+    """A cluster that `a` leads. What is sent to `a` waits in a queue; everything else arrives immediately."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.queue: deque[tuple[float, Packet]] = deque()
+        self.lag_s = 0.0
+
+    def run(self, timeouts: float, lag: float, late_s: float = 0.0, each: Callable[[], object] = int) -> None:
+        """Let election timeouts pass. The queue grows to `lag` timeouts, slowly enough that `a` keeps receiving."""
+        cluster = self.cluster
+        for _ in range(round(timeouts * ELECTION_S / STEP_S)):
+            self.lag_s = min(lag * ELECTION_S, self.lag_s + STEP_S / 2)
+            for node_id in cluster.nodes:
+                cluster.advance(node_id, STEP_S, late_s if node_id == "a" else 0.0)
+                cluster.pump(node_id)
+                cluster.sync(node_id)
+                cluster.pump(node_id)
+            each()
+            now = cluster.nodes["a"].now
+            while cluster.network:
+                packet = cluster.network.pop(0)
+                if packet.to == "a":
+                    self.queue.append((now, packet))
+                else:
+                    cluster.hand(packet.sender, packet.to, packet.message)
+            while self.queue and self.queue[0][0] + self.lag_s <= now:
+                packet = self.queue.popleft()[1]
+                cluster.hand(packet.sender, "a", packet.message)
+
+    def leaders(self) -> list[tuple[str, int]]:
+        cluster = self.cluster
+        return [(one, cluster[one].term) for one in cluster.nodes if cluster.role(one) is Role.LEADER]
+
+
+def led_by_a(seed: int = 0, **limits: int) -> SlowReader:
+    cluster = Cluster("abc", seed, True, False, None, (Raft,), **limits)
+    cluster.elect("a")
+    return SlowReader(cluster)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("lag", [2.5, 100.0])
+def test_a_leader_that_reads_its_replies_late_is_replaced_for_good(lag: float, seed: int) -> None:
+    slow = led_by_a(seed)
+    slow.run(14, lag)
+    ((leader, term),) = slow.leaders()
+    assert leader != "a"
+    written = slow.cluster.propose(leader)
+    slow.run(15, lag)
+    assert slow.leaders() == [(leader, term)]
+    assert slow.cluster.values("b") == slow.cluster.values("c") == written
+
+
+def test_a_leader_stays_with_a_steady_round_trip_of_almost_two_election_timeouts() -> None:
+    slow = led_by_a()
+    slow.run(15, 1.8)
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_stays_if_its_replies_are_late_only_for_a_while() -> None:
+    slow = led_by_a()
+    for _ in range(3):
+        slow.run(7, 3.5)
+        slow.run(0.2, 0)
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_whose_event_loop_is_late_waits_longer_for_prompt_replies() -> None:
+    slow = led_by_a()
+    slow.run(11, 3, late_s=ELECTION_S)
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_stays_if_only_a_minority_replies_late() -> None:
+    slow = led_by_a()
+    slow.run(12, 3, each=lambda: slow.cluster.settle("ab"))
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_stays_if_only_the_disks_of_its_followers_are_slow() -> None:
+    slow = led_by_a()
+    for _ in range(2):
+        slow.cluster.propose("a")
+        slow.cluster.pass_time(7 * ELECTION_S, synced="a")
+        slow.cluster.settle()
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_stays_while_replies_wait_behind_large_batches() -> None:
+    slow = led_by_a(max_batch_bytes=100)
+    slow.run(12, 3, each=lambda: slow.cluster.role("a") is Role.LEADER and slow.cluster.propose("a", size=50))
+    assert slow.leaders() == [("a", 1)]
+
+
+def test_a_leader_stays_while_its_quorum_receives_a_snapshot_slowly() -> None:
+    """The follower would drop what it has received in every new term, so the snapshot would never be complete."""
+    slow = led_by_a(snapshot_chunk_bytes=8, trailing_entries=0)
+    cluster = slow.cluster
+    cluster.cut("b", "ac")
+    cluster.propose("a", size=20_000)
+    cluster.outwait("a")
+    cluster.snapshot("a")
+    cluster.heal()
+    cluster.cut("c", "ab")
+    slow.run(12, 3)
+    assert slow.leaders() == [("a", 1)]
+    assert cluster["a"].progress()["b"].state is PeerState.SNAPSHOT
