@@ -422,6 +422,13 @@ MUTANTS = (
         first="test_durability.py::test_a_leader_whose_disk_hangs_makes_way_for_one_whose_disk_works",
     ),
     Mutant(
+        "a leader that reads its replies late leads on",
+        "leader.py",
+        "if self._lags(now):",
+        "if False:",
+        first="test_lag.py::test_a_leader_that_reads_its_replies_late_is_replaced_for_good",
+    ),
+    Mutant(
         "a candidacy after the other while the disk hangs",
         "raft.py",
         "elif self._journal.durable_term == self.term and not",

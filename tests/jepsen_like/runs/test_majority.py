@@ -28,6 +28,14 @@ def test_while_one_node_is_dead_the_others_are_served() -> None:
     assert verdict is not None and verdict.outcome == "valid" and verdict.checked > 0
 
 
+def test_while_the_leader_reads_slowly_the_others_are_served() -> None:
+    record = a_run(Fault(0.5, "link-slow-reader", 9.0, ("n1",), amount=2000.0))
+    verdict = of_the_majority(record)
+    assert verdict is not None and verdict.outcome == "valid" and verdict.checked > 0
+    first, second = [one.node for one in record.leaders if one.leads]
+    assert first == "n1" != second
+
+
 def test_a_healthy_node_that_cannot_write_is_found_while_the_fault_lasts() -> None:
     txn = RaftStore.txn
 
