@@ -83,6 +83,7 @@ from .runtime.timers import MessageTimer, sleep, timeout
 from .servers.control import ProcessControl
 from .servers.dependents import Dependents
 from .servers.gen_server import GenServer
+from .servers.invocation import CallRejected, call_method
 from .servers.reentrancy import reentrant
 from .servers.ref import Ref, method_name
 from .servers.replies import CallerError, From, Reply, raises
@@ -127,6 +128,7 @@ __all__ = [
     "Busy",
     "CallCycle",
     "CallError",
+    "CallRejected",
     "CallTimeout",
     "CalleeExited",
     "Caller",
@@ -233,6 +235,7 @@ __all__ = [
     "TooManyChildren",
     "TraceEvent",
     "VersionMismatch",
+    "call_method",
     "canonical",
     "child",
     "decode_result",

@@ -55,6 +55,8 @@ from quorate.registry import (
     Registry,
     Singleton,
     Singletons,
+    StateStore,
+    state_store,
 )
 
 from . import inspection
@@ -109,6 +111,8 @@ class Node(ProcessNode):
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
       `docs/engines.md` for the others.
       `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.
+    * `states`: where `Durable` classes keep their state, if not in the store: `"postgresql://db/app"`, `"redis://cache"`,
+      `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/state.md`.
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd, where nodes find each other in the store.
@@ -145,6 +149,7 @@ class Node(ProcessNode):
         data_dir: str | Path | None = None,
         role: Role | None = None,
         store: str = "raft",
+        states: str | StateStore | None = None,
         seeds: Sequence[str] = (),
         discovery: Discovery | None = None,
         exports: Sequence[Any] = (),
@@ -209,6 +214,10 @@ class Node(ProcessNode):
                 f"control_frame_limit_bytes is {self._link_config.control_frame_limit_bytes}, but the nodes exchange "
                 f"messages of up to {MESSAGE_LIMIT_BYTES} bytes: set it to {MESSAGE_LIMIT_BYTES} or more"
             )
+        if not isinstance(states, str | StateStore | None):
+            raise ConfigError(f"states must be an address or a StateStore, not a {type(states).__name__}")
+        self._states = state_store(states) if isinstance(states, str) else states
+        self._closes_states = isinstance(states, str)
         self._weight = weight
         self._labels = checked_labels(roles, zone, version, tags or {})
         self._to_start = tuple(applications)
@@ -417,6 +426,7 @@ class Node(ProcessNode):
             weight=self._weight,
             labels=self._labels,
             listed=self.listed,
+            states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )
         await self._singletons.start()
@@ -451,6 +461,9 @@ class Node(ProcessNode):
         await self.stop_applications()
         if self._singletons is not None:
             await self._singletons.stop()
+            if self._states is not None and self._closes_states:
+                self._closes_states = False
+                await self._states.close()
         await self._stop_processes()
         if self._registry is not None:
             await self._registry.close()

@@ -1,8 +1,11 @@
 """Global names for processes, and singletons that the cluster keeps running on one node at a time."""
 
+from .entities.durable import Durable
 from .entities.only_one import only_one
 from .entities.schedule import cron, every
 from .entities.singleton import Parked, Singleton, factory
+from .entities.stored_state import StoredState, Table
+from .entities.versions import Versioned
 from .errors import (
     ClaimLost,
     DoesNotStart,
@@ -12,6 +15,8 @@ from .errors import (
     RegistryError,
     SingletonConflict,
     SingletonError,
+    StaleFence,
+    StateUnavailable,
 )
 from .names.claim import Claim, ClaimRegained
 from .names.listing import Listed, names_page
@@ -23,6 +28,8 @@ from .records.statuses import DrainReport, SingletonStatus
 from .routing.router import idempotent
 from .singletons.context import HostConfig
 from .singletons.service import Singletons
+from .states.address import state_store
+from .states.port import Fence, StateStore
 
 __all__ = [
     "MEMBERS",
@@ -31,7 +38,9 @@ __all__ = [
     "ClaimRegained",
     "DoesNotStart",
     "DrainReport",
+    "Durable",
     "Entry",
+    "Fence",
     "HostConfig",
     "Labels",
     "Listed",
@@ -47,6 +56,12 @@ __all__ = [
     "SingletonError",
     "SingletonStatus",
     "Singletons",
+    "StaleFence",
+    "StateStore",
+    "StateUnavailable",
+    "StoredState",
+    "Table",
+    "Versioned",
     "Where",
     "cron",
     "decode_member",
@@ -56,4 +71,5 @@ __all__ = [
     "idempotent",
     "names_page",
     "only_one",
+    "state_store",
 ]

@@ -8,6 +8,8 @@ QuorateError
     └── SingletonError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
         ├── DoesNotStart    the singleton fails at each start: fix the cause given in the message
+        ├── StateUnavailable    the state store does not reply, or does not have the state: see the message
+        ├── StaleFence      the state store has a later owner; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
 """
 
@@ -73,6 +75,14 @@ class DoesNotStart(SingletonError, CallError):
 
     The start is retried at least every 5 s. Fix the cause, then call again.
     """
+
+
+class StateUnavailable(SingletonError):
+    """A `Durable` singleton or entity does not start, because its state cannot be loaded. Its callers get `DoesNotStart`."""
+
+
+class StaleFence(SingletonError):
+    """The state store has refused a write, because it has seen a higher fence. Nothing was stored."""
 
 
 class SingletonConflict(SingletonError):

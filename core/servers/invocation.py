@@ -8,7 +8,7 @@ caller that nothing happened.
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
-from quorate.core.errors import CallError
+from quorate.core.errors import CallError, NotCallable
 from quorate.core.processes.status import ServerStatus
 from quorate.core.values.pid import Down, ExitSignal
 
@@ -54,6 +54,18 @@ def is_signature_error(error: BaseException, frames: int) -> bool:
     for _ in range(frames - 1):
         trace = trace.tb_next if trace is not None else None
     return isinstance(error, TypeError) and trace is not None and trace.tb_next is None
+
+
+def call_method(
+    method: Callable[..., Any], server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Any:
+    """Call a method from a wrapper around it. Raises `CallRejected` if the arguments do not match its signature."""
+    try:
+        return method(server, *args, **kwargs)
+    except TypeError as error:
+        if is_signature_error(error, 1):
+            raise CallRejected(NotCallable(f"{error}; nothing happened")) from None
+        raise
 
 
 def run_init(thing: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:

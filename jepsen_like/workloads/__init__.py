@@ -18,6 +18,7 @@ from .base import (
     probe,
 )
 from .crowd import CrowdWorkload
+from .durable import DurableWorkload
 from .entities import EntitiesWorkload
 from .jobs import JobsWorkload
 from .memory import MemoryWorkload
@@ -33,6 +34,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         SingletonsWorkload,
         EntitiesWorkload,
         JobsWorkload,
+        DurableWorkload,
         RegisterWorkload,
         MessagesWorkload,
         CrowdWorkload,
@@ -61,6 +63,7 @@ __all__ = [
     "WITNESS_S",
     "WORKLOADS",
     "CrowdWorkload",
+    "DurableWorkload",
     "EntitiesWorkload",
     "JobsWorkload",
     "MemoryWorkload",

@@ -105,6 +105,13 @@ def node(
             envvar="QUORATE_STORE",
         ),
     ] = "raft",
+    states: Annotated[
+        str | None,
+        typer.Option(
+            help="Where Durable classes keep their state, if not in the store: postgresql://..., redis://... or sqlite://PATH.",
+            envvar="QUORATE_STATES",
+        ),
+    ] = None,
     cookie_file: CookieFile = None,
     preset: Annotated[
         str, typer.Option(help="How fast failures are detected: local, lan or wan; the same on each node.")
@@ -169,6 +176,7 @@ def node(
         data_dir=data_dir,
         role=role,
         store=store,
+        states=states,
         cookie_file=cookie_file,
         preset=preset,
         exports=list(export or ()),

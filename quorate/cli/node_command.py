@@ -44,6 +44,7 @@ class NodeOptions:
     data_dir: Path | None = None
     role: str | None = None
     store: str = "raft"
+    states: str | None = None
     cookie_file: Path | None = None
     preset: str = "lan"
     exports: list[str] = field(default_factory=list)
@@ -111,6 +112,7 @@ async def serve(options: NodeOptions) -> int:
         data_dir=options.data_dir,
         role=cast(Role | None, options.role),  # the node checks it
         store=options.store,
+        states=options.states,
         exports=load_all("--export", options.exports),
         applications=[_application(found) for found in load_all("--application", options.applications)],
         weight=options.weight,

@@ -3,15 +3,16 @@
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 from quorate.core import Caller, NoProcess, Pid, Ref, Request
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name
+from quorate.registry.states.owned import Owned
 
 from .checkpoints import Checkpoints
 from .held_process import HeldProcess
+from .reminders import Reminders
 from .singleton import Parked
 from .surroundings import Surroundings
 
@@ -157,9 +158,24 @@ class Activation(HeldProcess):
         if fence != self.fence or not self._around.gate():
             raise ClaimLost(self.term, fence)
         if not self.retired:
-            await self.delete(partial(self._checkpoints.save, self.key, self.saved, None))
+            await self.delete(self._erase)
             self.refuses = not self.begun
             self._on_retired(self)
+
+    async def _erase(self) -> None:
+        """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
+        assert self.server is not None
+        await self._checkpoints.save(self.key, self.saved, None)
+        await self.server._quorate_erase()
+        await self._around.reminders.cancel(self.key, None)
+
+    def states(self, fence: int) -> Owned:
+        return self._around.owned
+
+    def reminders(self, fence: int) -> Reminders:
+        if fence != self.fence or not self.may_save or not self._around.gate():
+            raise ClaimLost(self.term, fence)
+        return self._around.reminders
 
     def ref(self) -> Ref[Any]:
         """The entity's own reference, which follows it."""

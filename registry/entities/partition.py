@@ -37,14 +37,16 @@ from quorate.core import (
     timeout,
 )
 from quorate.registry.errors import ClaimLost, DoesNotStart
-from quorate.registry.routing.messages import RECONCILE
+from quorate.registry.routing.messages import RECONCILE, REMINDER
 
 from .activation import Activation, Passed
 from .checkpoints import Checkpoints, require_small
 from .held_process import Handed, HandOverTooSlow
 from .pacer import Countdown
+from .reminders import Due
 from .singleton import Parked, Singleton, begin, gated
 from .surroundings import Surroundings
+from .versions import require_readable, version_of
 
 log = logging.getLogger("quorate.registry")
 
@@ -98,6 +100,10 @@ class Partition(Singleton[Left]):
                 return True
         return False
 
+    def remind(self, delivery: Due) -> None:
+        """Take a reminder for an entity."""
+        self._take(Passed(delivery.reminder.key, REMINDER, (delivery,), {}, delivery, ()))
+
     def _take(self, message: Passed) -> None:
         opened = self._open or self._is_awaited(message.chain)
         if self._over or not (self.around.gate() and opened) or message.key in self._adopting:
@@ -132,6 +138,7 @@ class Partition(Singleton[Left]):
         kernel, factory = around.node.kernel, around.node.exports.factory_of(around.kind)
         try:
             state = None if last is None else around.decode_state(last)
+            require_readable(around.kind, version_of(state))
             server, control = Context().run(
                 start_held, kernel, around.kind, around.gate, around.lasts_s, factory
             )
@@ -144,7 +151,7 @@ class Partition(Singleton[Left]):
         around.node.watch(control.pid, partial(self._down, entity))
         if self._timer is None and around.kind.idle_after_s is not None:
             self._timer = around.clock.call_later(self._look_s(around.kind.idle_after_s), self._look)
-        if around.kind._quorate_runs:
+        if not around.kind._quorate_starts_plainly:
             steps: object = begin(server, state, control)
             entity.open_mailbox()
         else:
@@ -204,6 +211,7 @@ class Partition(Singleton[Left]):
         if self._active.get(entity.key) is not entity:
             return
         del self._active[entity.key]
+        self.around.reminders.ended(entity.key, on_purpose=entity.ending)
         if entity.refuses:
             self._not_started(entity, "it has retired in take_over")
         elif entity.begun or entity.ending or self._over or not self.around.gate():
@@ -244,7 +252,12 @@ class Partition(Singleton[Left]):
 
     def _stop_idle(self, entity: Activation) -> None:
         """Stop an idle entity, once its state is saved."""
-        if self._open and self._active.get(entity.key) is entity and entity.rests():
+        if (
+            self._open
+            and self._active.get(entity.key) is entity
+            and entity.rests()
+            and not self.around.reminders.keeps(entity.key)
+        ):
             entity.stopping = self.around.task(self._save_idle(entity))
 
     async def _save_idle(self, entity: Activation) -> None:

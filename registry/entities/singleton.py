@@ -33,20 +33,38 @@ without checkpoints.
 import asyncio
 import contextlib
 import dataclasses
+import logging
 import types
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from inspect import isawaitable, signature
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin, get_type_hints
 
-from quorate.core import Exports, Factory, GenServer, ProcessControl, Ref
+from quorate.core import (
+    CallerError,
+    DecodeError,
+    Exports,
+    Factory,
+    GenServer,
+    ProcessControl,
+    Ref,
+    call_method,
+    method_name,
+)
 from quorate.registry.errors import NotASingleton
-from quorate.registry.routing.messages import MESSAGE, RECONCILE
+from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
+from quorate.registry.routing.router import idempotent
+from quorate.registry.states.owned import Owned
 
+from .reminders import KEEP, Due, Reminder, Reminders, first_time
 from .schedule import Schedule, Work, apart, run_job, schedules_of
+from .versions import marked, upgraded
+
+log = logging.getLogger("quorate.registry")
 
 State = TypeVar("State")
 
@@ -74,6 +92,15 @@ class Parked(Generic[State]):
 
 class HostServices(Protocol):
     """What a singleton needs from its host."""
+
+    @property
+    def key(self) -> bytes:
+        """The encoded key of an entity; empty for a singleton."""
+        ...
+
+    def states(self, fence: int) -> Owned: ...
+
+    def reminders(self, fence: int) -> Reminders: ...
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
 
@@ -103,12 +130,23 @@ class Singleton(GenServer, Generic[State]):
     idle_after_s: ClassVar[float | None] = 300.0
     """An entity of this class is stopped after so many seconds without a message, if it has started nothing that goes on. None: never."""
 
+    state_version: ClassVar[int] = 0
+    """Raise it when the form of the state changes, and define `upgrade(self, old: Versioned)`, which returns the new state.
+
+    `upgrade` is called before `take_over` and `reconcile`. A class with a lower version does not start with a later state.
+    """
+
+    state_types: ClassVar[Sequence[type]] = ()
+    """More dataclasses and enums to export with the class, such as those of earlier versions of its state."""
+
     name: object = None
     fence: int = 0
     _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
+    _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
+    _quorate_checkpoint_version: ClassVar[int] = 0
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
@@ -122,7 +160,21 @@ class Singleton(GenServer, Generic[State]):
         }
         cls._quorate_jobs = schedules_of(cls)
         cls._quorate_runs = cls.run is not Singleton.run
-        cls._quorate_set_methods({**methods, MESSAGE: _message, RECONCILE: _reconcile})
+        if type(cls.state_version) is not int or cls.state_version < 0:
+            raise TypeError(
+                f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
+            )
+        if cls.state_version:
+            methods.pop("upgrade", None)
+        cls._quorate_checkpoint_version = cls.state_version
+        cls._quorate_starts_plainly = not (cls._quorate_runs or cls.state_version)
+        own: dict[str, Callable[..., Any]] = {
+            MESSAGE: _message,
+            RECONCILE: _reconcile,
+            REMINDER: _remind,
+            "keep_running": cls.keep_running,
+        }
+        cls._quorate_set_methods({**methods, **own})
 
     def take_over(self, state: State | None) -> Awaitable[None] | None:
         """Start or continue with `state`.
@@ -167,25 +219,100 @@ class Singleton(GenServer, Generic[State]):
         `ClaimLost` (another owner may be acting; nothing was stored), `NoQuorum` (nothing was stored),
         `OutcomeUnknown`, `EncodeError`, `TooLarge` (1 MiB).
         """
-        keeper = self._quorate_keeper
-        if keeper is None:
-            raise RuntimeError(
-                f"{type(self).__qualname__} does not run as a singleton, so it cannot make checkpoints"
-            )
-        await keeper.checkpoint(self.fence, state, _MERGED.get())
+        await self._quorate_host("make checkpoints").checkpoint(
+            self.fence, marked(self, state), _MERGED.get()
+        )
+
+    async def set_reminder(
+        self,
+        method: Callable[..., object],
+        /,
+        *args: object,
+        after_s: float | None = None,
+        at: datetime | None = None,
+        every_s: float | None = None,
+        name: str | None = None,
+    ) -> None:
+        """Have a public method called with `args` later, wherever this singleton or entity runs then. An entity is started for it.
+
+            await self.set_reminder(self.expire, after_s=3600)
+
+        It is called `after_s` seconds from now or `at` a time, and then `every_s` seconds. It replaces the reminder with the same
+        `name`, which by default is that of the method. When this returns, the store has it. The call is made at least once: again
+        if the method raises, or if its node dies before the store knows of its end.
+
+        Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
+        """
+        keeper, kernel, called = (
+            self._quorate_host("set reminders"),
+            self._quorate_cell.kernel,
+            method_name(method),
+        )
+        if called not in self._quorate_methods:
+            raise TypeError(f"{type(self).__qualname__} has no public method {called!r}")
+        if name is not None and not (isinstance(name, str) and name):
+            raise TypeError(f"the name of a reminder must be a str that is not empty, not {name!r:.100}")
+        signature(self._quorate_methods[called]).bind(self, *args)
+        due = first_time(kernel.clock.wall(), after_s, at, every_s)
+        reminder = Reminder(
+            keeper.key, name or called, called, kernel.codec.encode_call(args, {}), due, every_s
+        )
+        await keeper.reminders(self.fence).set(reminder)
+
+    async def cancel_reminder(self, name: str | Callable[..., object]) -> None:
+        """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`."""
+        keeper = self._quorate_host("cancel reminders")
+        await keeper.reminders(self.fence).cancel(
+            keeper.key, name if isinstance(name, str) else method_name(name)
+        )
+
+    async def list_reminders(self) -> dict[str, datetime]:
+        """The next time of each reminder, by name."""
+        keeper = self._quorate_host("have reminders")
+        own = await keeper.reminders(self.fence).of(keeper.key)
+        return {name: reminder.at for name, reminder in own.items() if name != KEEP}
+
+    @idempotent
+    async def keep_running(self, keep: bool = True) -> None:
+        """Keep this entity running as a singleton is, until `keep_running(False)` or `retire`. Others may call this, too.
+
+        It is not stopped when it is idle, and is started again after a move, a crash, or the death of its node.
+        """
+        keeper = self._quorate_host("be kept running")
+        if not keeper.key:
+            return  # a singleton always runs
+        reminders = keeper.reminders(self.fence)
+        if not keep:
+            await reminders.cancel(keeper.key, KEEP)
+        elif KEEP not in await reminders.of(keeper.key):
+            await reminders.set(Reminder(keeper.key, KEEP, "", b"", 0.0))
 
     async def retire(self) -> None:
-        """End this singleton or entity, and delete its state. `hand_over` is not called.
+        """End this singleton or entity, and delete its state and its reminders. `hand_over` is not called.
 
         When this returns, the store has recorded it, no further message begins, and `checkpoint` raises `ClaimLost`. Calls in
         progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Later calls to a singleton raise `NoProcess`; a
         later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
         and `OutcomeUnknown`.
         """
-        keeper = self._quorate_keeper
-        if keeper is None:
-            raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot retire")
-        await keeper.retire(self.fence)
+        await self._quorate_host("retire").retire(self.fence)
+
+    def _quorate_host(self, to: str = "start") -> HostServices:
+        if self._quorate_keeper is None:
+            raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot {to}")
+        return self._quorate_keeper
+
+    async def _quorate_take_over(self, state: object) -> None:
+        result = self.take_over(upgraded(self, state))
+        if isawaitable(result):
+            await result
+
+    async def _quorate_hand_over(self) -> object:
+        result = self.hand_over()
+        return marked(self, await result if isawaitable(result) else result)
+
+    async def _quorate_erase(self) -> None:
+        """Delete what an entity has in the state store."""
 
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
@@ -202,6 +329,7 @@ def state_types(kind: type[Singleton[Any]]) -> list[type]:
         if isinstance(get_origin(generic), type) and issubclass(get_origin(generic), Singleton)
         for argument in get_args(generic)
     ]
+    declared += kind.state_types
     found: dict[type, None] = {}
     while declared:
         hint = declared.pop()
@@ -277,7 +405,28 @@ def _message(server: Singleton[Any], message: object) -> object:
     return server.handle_info(message)
 
 
+async def _remind(server: Singleton[Any], delivery: Due) -> None:
+    async def call(reminder: Reminder) -> bool:
+        try:
+            method = server._quorate_methods[reminder.method]
+            args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
+        except (KeyError, DecodeError) as error:  # another version of the class may have set it
+            log.error(
+                "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
+            )
+            return False
+        with contextlib.suppress(CallerError, *getattr(method, "_quorate_raises", ())):  # as in a cast
+            if isawaitable(result := call_method(method, server, args, {})):
+                await result
+        return True
+
+    await delivery.handle(call)
+
+
 async def _reconcile(server: Singleton[Any], parked: Parked[Any]) -> None:
+    parked = dataclasses.replace(
+        parked, state=upgraded(server, parked.state), base=upgraded(server, parked.base)
+    )
     _MERGED.set(parked.fence)
     try:
         result = server.reconcile(parked)
@@ -295,9 +444,7 @@ def begin(server: Singleton[Any], state: object, control: ProcessControl) -> Awa
 
 
 async def _take_over(server: Singleton[Any], state: object, control: ProcessControl) -> None:
-    result = server.take_over(state)
-    if isawaitable(result):
-        await result
+    await server._quorate_take_over(state)
     if control.dependents is not None:
         control.dependents.used = bool(control.dependents)  # what has ended already was part of `take_over`
     tasks, keeper = server.process.tasks, server._quorate_keeper
@@ -324,8 +471,7 @@ async def release(server: Singleton[Any], control: ProcessControl) -> object:
     assert control.dependents is not None
     await control.dependents.ended()
     control.dependents.exempt()
-    result = server.hand_over()
-    state = await result if isawaitable(result) else result
+    state = await server._quorate_hand_over()
     await control.dependents.ended()
     return state
 

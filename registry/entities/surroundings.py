@@ -10,8 +10,10 @@ from quorate.core import Clock, ProcessNode, Ref
 from quorate.registry.backlog import Backlog
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.txn_groups import TxnGroups
+from quorate.registry.states.owned import Owned
 
 from .pacer import Pacer
+from .reminders import Reminders
 from .singleton import Singleton
 
 
@@ -36,6 +38,8 @@ class Surroundings:
     decode_state: Callable[[bytes], object]
     ref: Callable[[bytes], Ref[Any]]
     may_lack: Callable[[], bool]  # see `Checkpoints`
+    owned: Owned
+    reminders: Reminders
 
     @property
     def clock(self) -> Clock:

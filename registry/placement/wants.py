@@ -26,6 +26,7 @@ from quorate.registry.records.keys import (
     CHECKPOINTS,
     FAILURES,
     HISTORIES,
+    IN_USE,
     JOBS,
     NAMES,
     OWNERS,
@@ -47,7 +48,9 @@ STOPPING_S = (
 
 def left_by(name: bytes) -> list[Op]:
     """Delete the records of a singleton that has no owner."""
-    return [Delete(records + name) for records in (ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, JOBS)]
+    return [
+        Delete(records + name) for records in (ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, IN_USE, JOBS)
+    ]
 
 
 class Wants:

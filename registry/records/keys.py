@@ -10,6 +10,9 @@
     sh/<name>  its last owner, and missing states         durable, written by owners
     sj/<name>  until when its periodic jobs have run      durable, written by owners
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte
+    sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
+    sk/<name>  these are in use                           durable, written by owners
+    sp/...     reminders, and states in parts             durable; see `states/coordination.py`
 
 Entities live in partitions, which are owned as singletons are (`PartitionName`).
 
@@ -34,6 +37,9 @@ FAILURES = b"sf/"
 HISTORIES = b"sh/"
 JOBS = b"sj/"
 ENTITIES = b"se/"
+STORED = b"sd/"
+IN_USE = b"sk/"
+PARTS = b"sp/"
 
 PARTITIONS = 1024  # for each class; another number would lose all entities
 

@@ -21,6 +21,7 @@ from .route_machine import RoutedMessage
 
 MESSAGE = "(message)"  # the method that handles a plain message, in its turn
 RECONCILE = "(reconcile)"  # the one that offers parked state
+REMINDER = "(reminder)"  # the one that handles a reminder
 ENTITY = (
     "(entity)"  # the one that passes a message on to an entity, with its key, the method, and the arguments
 )

@@ -12,6 +12,7 @@ from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, TooLar
 from quorate.registry.backlog import Backlog
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
+from quorate.registry.entities.versions import Versioned
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.parking import Parking
@@ -19,10 +20,13 @@ from quorate.registry.records.singleton_records import Missing
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.transport import SingletonTransport
+from quorate.registry.states.owned import Stores
+from quorate.registry.states.port import StateStore
 
 log = logging.getLogger("quorate.registry")
 
 REPORT_S = 0.1  # short, so that the times in the logs of several nodes can be compared
+REMINDERS_AT_ONCE = 25  # delivered in one turn of the loop, because each may start an entity
 SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
 
 
@@ -53,6 +57,7 @@ class HostContext:
         changed: Callable[[], object],
         ref: Callable[[bytes], Ref[Any]],
         entity_ref: Callable[[bytes, bytes], Ref[Any]],
+        states: StateStore | None,
     ) -> None:
         self.node = node
         self.kernel = node.kernel
@@ -76,6 +81,9 @@ class HostContext:
         self.moved: set[bytes] = set()
         """Names of singletons that have moved away from here."""
         self.groups = TxnGroups(store, self.clock, transport.task)
+        self.stores = Stores(store, self.groups, self.clock, transport.task, states)
+        self.reminder_backlog = Backlog(self.clock, REMINDERS_AT_ONCE)
+        node.exports.export(Versioned, "quorate.Versioned")
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._reports: dict[str, dict[bytes, None]] = {}  # names, by the log line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)

@@ -20,6 +20,7 @@ from quorate.consensus import OutcomeUnknown, StoreError
 from quorate.core import CalleeExited, DecodeError, EncodeError, Request, safe_repr, sleep, timeout
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import begin
+from quorate.registry.entities.versions import require_readable, version_of
 from quorate.registry.records.singleton_records import LARGE_BYTES, STATE_BYTES
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import StateReceived, StateTransfer
@@ -217,7 +218,9 @@ def receive(runner: RunnerBase, transfer: StateTransfer) -> None:
         session = 0
     if session:
         try:
-            runner.prepared = transfer, host.decode_state(transfer.state)
+            state = host.decode_state(transfer.state)
+            require_readable(host.runnable(want.kind) if want else None, version_of(state))
+            runner.prepared = transfer, state
         except DecodeError as error:
             log.error(
                 "the singleton %r stays on %s, because its state cannot be decoded here: %s",

@@ -17,6 +17,7 @@ from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.messages import ParkedStateRefused, ParkedStateRequest
 from quorate.registry.routing.transport import SingletonTransport
+from quorate.registry.states.port import StateStore
 
 from .context import HostConfig, HostContext
 from .earlier_states import Offers
@@ -41,8 +42,9 @@ class Host(HostContext):
         changed: Callable[[], object],
         ref: Callable[[bytes], Ref[Any]],
         entity_ref: Callable[[bytes, bytes], Ref[Any]],
+        states: StateStore | None,
     ) -> None:
-        super().__init__(node, store, directory, transport, parking, config, changed, ref, entity_ref)
+        super().__init__(node, store, directory, transport, parking, config, changed, ref, entity_ref, states)
         self.runners: dict[bytes, SingletonRunner] = {}
         self.lost_links = LostLinks(self.clock, transport.submit, self.runners)
         # Names that are not in the store, or have waiting messages: when the last message arrived.

@@ -5,10 +5,12 @@ from collections.abc import Iterable
 
 from quorate.consensus import KeyValue
 from quorate.registry.entities.held_process import HeldProcess
+from quorate.registry.entities.reminders import Reminders
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, History, OwnerRecord
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
+from quorate.registry.states.owned import Owned
 
 NOT_KNOWN = b""  # no encoded state is empty
 
@@ -35,8 +37,10 @@ class Instance(HeldProcess):
         "jobs",
         "over",
         "own",
+        "owned",
         "postponed",
         "reconciling",
+        "reminders",
         "restarts",
         "saving",
         "shared",
@@ -56,6 +60,8 @@ class Instance(HeldProcess):
         self.begun = False  # `take_over` has completed for the first time
         self.restarts = False  # it was stopped, and begins again with the state of an earlier owner
         self.jobs: KeyValue | None = None  # the record of when its periodic jobs have run
+        self.owned: Owned | None = None  # these two are made when they are first needed
+        self.reminders: Reminders | None = None
         self.handed = False  # it has handed over, so it needs its state back before it can continue
         self.state: object = None  # what `hand_over` returned
         self.encoded: bytes | None = None
@@ -84,6 +90,9 @@ class Instance(HeldProcess):
     def ended(self) -> None:
         """The process is dead, or will never be started."""
         self.over = True
+        if self.reminders is not None:
+            self.reminders.stop()
+        self.owned = self.reminders = None  # they refer to this instance
         if self._over is not None:
             self._over.set()
 

@@ -91,8 +91,12 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
                 host.decode_state,
                 partial(host.entity_ref, runner.name),
                 runner.may_lack,
+                runner.states(instance.fence),
+                runner.reminders(instance.fence),
             )
         )
+    elif host.stores.has_reminders(runner.name):
+        runner.reminders(instance.fence)
     host.node.watch(control.pid, lambda down: host.transport.submit(_down, runner, instance, down))
     for number, envelope in list(instance.unhandled.items()):
         deliver(runner, instance, number, envelope)

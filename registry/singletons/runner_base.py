@@ -11,7 +11,9 @@ from functools import partial
 from typing import Any
 
 from quorate.consensus import StoreError
-from quorate.core import NoProcess, Pid, Ref, encode_value, sleep
+from quorate.core import NoProcess, Pid, Ref, Request, encode_value, sleep
+from quorate.registry.entities.partition import Partition
+from quorate.registry.entities.reminders import Due, Reminders
 from quorate.registry.entities.schedule import job_id
 from quorate.registry.entities.singleton import Parked
 from quorate.registry.errors import ClaimLost
@@ -20,7 +22,14 @@ from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_checkpoint
 from quorate.registry.routing import delivery_machine as d
 from quorate.registry.routing.delivery_machine import Delivery
-from quorate.registry.routing.messages import CallAnswer, ParkedStateOffer, StateTransfer, encode_failure
+from quorate.registry.routing.messages import (
+    REMINDER,
+    CallAnswer,
+    ParkedStateOffer,
+    StateTransfer,
+    encode_failure,
+)
+from quorate.registry.states.owned import Owned
 
 from . import ownership_machine as o
 from .context import HostContext
@@ -204,6 +213,46 @@ class RunnerBase:
         return any(not self.host.left_nothing(one) for one in self.records.history().missing)
 
     # Services for the singleton
+
+    key = b""
+
+    def states(self, fence: int) -> Owned:
+        """The way to the stored state of this ownership. Raises `ClaimLost`."""
+        instance = self._acting(fence)
+        if instance.owned is None:
+            gate = self.gate(instance)
+            instance.owned = Owned(
+                self.host.stores,
+                self.name,
+                lambda: instance.fence,
+                lambda: self.instance is instance and not instance.over and gate(),
+            )
+        return instance.owned
+
+    def reminders(self, fence: int) -> Reminders:
+        """The reminders of this ownership. Those of earlier owners are delivered from the first call on. Raises `ClaimLost`."""
+        instance, host = self._acting(fence), self.host
+        if instance.reminders is None:
+            deliver = partial(self._remind, instance)
+            instance.reminders = Reminders(self.states(fence), host.clock, host.reminder_backlog, deliver)
+            if host.stores.has_reminders(self.name):
+                instance.reminders.load()
+        return instance.reminders
+
+    def _acting(self, fence: int) -> Instance:
+        instance = self.instance
+        if instance is None or instance.fence != fence or instance.over or not instance.may_save:
+            raise ClaimLost(self.term, fence)
+        return instance
+
+    def _remind(self, instance: Instance, delivery: Due) -> None:
+        if instance.over or instance.pid is None:
+            return
+        instance.began = None
+        if isinstance(instance.server, Partition):
+            instance.server.remind(delivery)
+        else:
+            self.host.kernel.request(instance.pid, Request(REMINDER, (delivery,), {}, delivery))
 
     def ref(self) -> Ref[Any]:
         """The singleton's own reference, which follows it."""

@@ -54,6 +54,8 @@ from quorate.registry.routing.delivery_machine import Bounce, Flushed, Lost
 from quorate.registry.routing.messages import CallAnswer
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import SingletonTransport
+from quorate.registry.states.port import StateStore
+from quorate.registry.states.sweeper import Sweeper
 
 from .context import HostConfig
 from .host import Host
@@ -82,6 +84,7 @@ class Singletons:
         draining: bool = False,
         labels: Labels = NO_LABELS,
         listed: bool = True,
+        states: StateStore | None = None,
         config: HostConfig | None = None,
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
@@ -105,7 +108,9 @@ class Singletons:
             self._ownership_changed,
             self._router.ref,
             self._router.entity,
+            states,
         )
+        self._sweeper = Sweeper(self._host.stores)
         self._record = MemberRecord(self._host, weight, labels, listed=listed, draining=draining)
         self._controller = Controller(
             node,
@@ -139,6 +144,7 @@ class Singletons:
                 for part in state_types(kind):
                     self._node.exports.export(part)
         self._transport.submit(self._directory.open)
+        self._sweeper.open()
         if self._store.session.id:
             self._session_changed(self._store.session.id, True)
         self._tick()
@@ -225,6 +231,16 @@ class Singletons:
         name, encoded = encode_name(self.partition_of(kind, key)), encode_name(key)
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)
+
+    async def keep(self, kind: type[S], key: object) -> Ref[S]:
+        """Start an entity, and keep it running from now on (`Singleton.keep_running`). Raises what a call to it raises."""
+        ref = self.entity(kind, key)
+        await ref.call(Singleton.keep_running)
+        return ref
+
+    async def accept_state_store(self) -> None:
+        """Let `Durable` classes start with whatever the state store of their node has, because their states were moved or lost."""
+        await self._sweeper.accept_state_store()
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:
         """The name of the partition that the entity lives in. `status_of` and `move` take it too."""
@@ -404,6 +420,7 @@ class Singletons:
         self._session_watch.cancel()
         self._leader_watch.cancel()
         self._directory.close()
+        self._sweeper.close()
         await self._router.close()
         await self._transport.close()
         await self._parking.written()

@@ -1,0 +1,118 @@
+"""`Durable`: a singleton or entity whose state is in a state store, and is saved before each reply.
+
+    class Scheduler(quorate.Durable):
+        def add(self, id: str, job: Job) -> int:
+            self.state["jobs"][id] = job
+            return len(self.state["jobs"])
+
+The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import wraps
+from inspect import isawaitable
+from types import CoroutineType
+from typing import Any
+
+from quorate.core import CallerError, CallRejected, Exit, call_method
+
+from .singleton import Singleton
+from .stored_state import StoredState
+from .versions import Versioned, require_readable
+
+
+class Durable(Singleton[Any]):
+    """See the module. `state` is loaded before `take_over`. Export the dataclasses in it, or list them: `state_types = [Job]`."""
+
+    _quorate_stored: StoredState | None = None
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        cls._quorate_starts_plainly = False
+        cls._quorate_checkpoint_version = 0  # `state_version` is that of `state`
+        cls._quorate_set_methods({name: _saving(method) for name, method in cls._quorate_methods.items()})
+
+    @property
+    def state(self) -> StoredState:
+        """Values and tables by name. Reading returns a copy, so assign a value again after changing it."""
+        if self._quorate_stored is None:
+            raise RuntimeError(
+                f"{type(self).__qualname__}.state is loaded after __init__; use it from take_over on"
+            )
+        return self._quorate_stored
+
+    async def retire(self) -> None:
+        await super().retire()
+        self.state._close()
+
+    async def _quorate_take_over(self, state: object) -> None:
+        keeper, kernel, pid = self._quorate_host(), self._quorate_cell.kernel, self.pid
+        stored = StoredState(
+            keeper.states(self.fence),
+            keeper.key,
+            kernel.codec,
+            kernel.clock,
+            lambda: not kernel.has_ended(pid),
+        )
+        await stored._load()
+        self._quorate_stored = stored
+
+        async def begin() -> None:
+            await self._quorate_upgrade(stored)
+            await super(Durable, self)._quorate_take_over(state)
+
+        await _saved(stored, begin(), (), alone=True)
+
+    async def _quorate_upgrade(self, stored: StoredState) -> None:
+        version = stored._version()
+        require_readable(type(self), version or 0)
+        if version is not None and version < self.state_version and hasattr(self, "upgrade"):
+            upgrading = self.upgrade(Versioned(stored, version))  # pyright: ignore[reportAttributeAccessIssue]  # see `state_version`
+            if isawaitable(upgrading):
+                await upgrading
+        if self.state_version > (version or 0):
+            stored._set_version(self.state_version, now=version is not None)
+
+    async def _quorate_hand_over(self) -> object:
+        state, stored = await super()._quorate_hand_over(), self.state
+        stored._close()
+        if stored._owned.lasts() and stored._failure is None:  # otherwise no caller was told of these changes
+            await stored.save()
+        return state
+
+    async def _quorate_erase(self) -> None:
+        await self.state._erase()
+
+
+def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Have a method reply only when the state is saved."""
+    told, alone = getattr(method, "_quorate_raises", ()), not getattr(method, "_quorate_reentrant", False)
+
+    async def run(server: Durable, args: Any, kwargs: Any) -> Any:
+        result = call_method(method, server, args, kwargs)
+        return await result if type(result) is CoroutineType else result
+
+    @wraps(method)
+    async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
+        return await _saved(server.state, run(server, args, kwargs), told, alone=alone)
+
+    return saving
+
+
+async def _saved(
+    state: StoredState, work: Awaitable[Any], told: tuple[type[Exception], ...], *, alone: bool
+) -> Any:
+    """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
+    state._messages += alone
+    try:
+        result = await work
+    except BaseException as error:
+        if isinstance(error, (CallerError, CallRejected, Exit, *told)):
+            await state.save()
+        else:
+            state._abandon()
+        raise
+    finally:
+        state._messages -= alone
+    await state.save()
+    return result

@@ -1,0 +1,268 @@
+"""Reminders: calls that a singleton or an entity has asked for at a later time, and that survive its node.
+
+The coordination store keeps them. The owner of a singleton or a partition loads them when it starts, and delivers each as a message
+when it is due. A reminder is deleted, or set to its next time, when its method has returned. So it runs at least once.
+
+An entity that is kept running has a reminder without a name, which is due whenever the entity has no process.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from heapq import heapify, heappop, heappush
+from itertools import count
+from math import floor, inf
+
+from quorate.core import Clock, Exit, Timer, TooLarge, pack, unpack
+from quorate.registry.backlog import Backlog
+from quorate.registry.states.owned import Owned, Pending
+
+KEEP = ""  # the name of the reminder that keeps an entity running
+FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
+STEADY_S = 10.0  # an entity that has run for this long had started well
+WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
+UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
+UNDER_WAY_S = 1.0  # ... for this long at most
+REMINDER_BYTES = 16 * 1024  # of its name and its arguments
+LATEST = 2.0**37  # in seconds since 1970; some thousand years from now
+AT_ONCE = 500  # reminders that are loaded in one turn of the loop
+
+
+@dataclass(eq=False, slots=True)
+class Reminder:
+    """A call of `method` in the entity `key`. `due` is in seconds since 1970; after `tries` failures it waits `until` later."""
+
+    key: bytes
+    name: str
+    method: str
+    arguments: bytes
+    due: float
+    every_s: float | None = None
+    tries: int = 0
+    until: float = 0.0
+    waits: bool = field(default=False, init=False)  # it is in the heap
+
+    @property
+    def at(self) -> datetime:
+        return datetime.fromtimestamp(self.due, UTC)
+
+    def following(self, now: float) -> "Reminder | None":
+        """What replaces it after it was handled. Times that have passed meanwhile are left out."""
+        if self.every_s is None:
+            return None
+        periods = max(0, floor((now - self.due) / self.every_s)) + 1
+        return replace(self, due=self.due + periods * self.every_s, tries=0, until=0.0)
+
+    def postponed(self, now: float) -> "Reminder":
+        """What replaces it after a failure."""
+        delay_s = min(MAX_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.tries, 16))
+        return replace(self, tries=self.tries + 1, until=now + delay_s)
+
+    def encode(self) -> bytes:
+        return pack([self.method, self.arguments, self.due, self.every_s, self.tries, self.until])
+
+
+def first_time(now: float, after_s: float | None, at: datetime | None, every_s: float | None) -> float:
+    """When a reminder with these arguments of `set_reminder` is due. Raises `TypeError` and `ValueError`."""
+    if every_s is not None and not (isinstance(every_s, int | float) and 0.001 <= every_s < LATEST):
+        raise ValueError(f"every_s must be a number of seconds from 0.001 on, not {every_s!r:.100}")
+    if at is None:
+        delay_s = every_s if after_s is None else after_s
+        if delay_s is None:
+            raise TypeError("a reminder needs a time: after_s, at or every_s")
+        if not (isinstance(delay_s, int | float) and abs(delay_s) < LATEST):
+            raise ValueError(f"after_s must be a number of seconds, not {delay_s!r:.100}")
+        return now + max(0, delay_s)
+    if after_s is not None:
+        raise TypeError("a reminder takes after_s or at, not both")
+    if not isinstance(at, datetime) or at.tzinfo is None:
+        raise ValueError(f"at must be a datetime with a time zone, not {at!r:.100}")
+    return at.timestamp()
+
+
+class Due:
+    """The message that a reminder is due. It also receives the reply."""
+
+    __slots__ = ("reminder", "reminders")
+
+    def __init__(self, reminders: "Reminders", reminder: Reminder) -> None:
+        self.reminders = reminders
+        self.reminder = reminder
+
+    def reply(self, value: object) -> None:
+        self.reminders.delivered(self.reminder, failed=False)
+
+    def fail(self, error: Exception) -> None:
+        self.reminders.delivered(self.reminder, failed=True)
+
+    async def handle(self, call: Callable[[Reminder], Awaitable[bool]]) -> None:
+        """Make the call, unless the reminder was cancelled or replaced meanwhile. It returns False if it could not be made."""
+        reminders, reminder = self.reminders, self.reminder
+        if reminder.name == KEEP or not reminders.is_current(reminder):
+            return
+        try:
+            made = await call(reminder)
+        except Exit:  # on purpose
+            await reminders.handled(reminder, reminder.following)
+            raise
+        except Exception:
+            await reminders.handled(reminder, reminder.postponed)
+            raise
+        await reminders.handled(reminder, reminder.following if made else reminder.postponed)
+
+
+class Reminders:
+    """The reminders of one ownership. Changes count when the store has them, and raise `ClaimLost` and `TooLarge`."""
+
+    def __init__(self, owned: Owned, clock: Clock, backlog: Backlog, deliver: Callable[[Due], None]) -> None:
+        self._owned = owned
+        self._clock = clock
+        self._backlog = backlog
+        self._deliver = deliver
+        self._by_key: dict[bytes, dict[str, Reminder]] = {}
+        self._count = 0
+        self._heap: list[tuple[float, int, Reminder]] = []  # also those that were replaced
+        self._numbers = count()
+        self._under_way: dict[Reminder, float] = {}  # since when; the oldest first
+        self._loading: Pending[None] | None = None
+        self._timer: Timer | None = None
+        self._looks_at = inf
+
+    def load(self) -> Pending[None]:
+        """Begin to deliver the reminders of earlier owners."""
+        if self._loading is None:
+            self._loading = self._owned.run(self._load)
+        return self._loading
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._heap.clear()
+        self._under_way.clear()
+
+    async def of(self, key: bytes) -> Mapping[str, Reminder]:
+        if self._loading is not None:
+            await self._loading.result()
+        return self._by_key.get(key, {})
+
+    async def set(self, reminder: Reminder) -> None:
+        size = len(reminder.name) + len(reminder.arguments)
+        if size > REMINDER_BYTES:
+            raise TooLarge(
+                f"a reminder of {size} bytes is over the limit of {REMINDER_BYTES}; nothing was stored",
+                size_bytes=size,
+                limit_bytes=REMINDER_BYTES,
+            )
+        await self.load().result()
+        await self._change(reminder.key, lambda: {reminder.name: reminder})
+
+    async def cancel(self, key: bytes, name: str | None) -> None:
+        """Cancel one reminder of an entity, or all (None)."""
+        if self._loading is not None:
+            await self._loading.result()
+            await self._change(
+                key, lambda: {one: None for one in self._by_key.get(key, {}) if name in (None, one)}
+            )
+
+    def keeps(self, key: bytes) -> bool:
+        """Whether the entity is to be kept running."""
+        return KEEP in self._by_key.get(key, ())
+
+    def ended(self, key: bytes, *, on_purpose: bool) -> None:
+        """The process of an entity has ended. If it is to be kept running, start it again, after a delay if it keeps failing."""
+        reminder = self._by_key.get(key, {}).get(KEEP)
+        if reminder is not None and not reminder.waits:
+            if on_purpose or self._clock.wall() > reminder.until + STEADY_S:
+                reminder.tries = 0
+            self._try_again(reminder)
+
+    # For deliveries
+
+    def is_current(self, reminder: Reminder) -> bool:
+        return self._by_key.get(reminder.key, {}).get(reminder.name) is reminder
+
+    async def handled(self, reminder: Reminder, following: Callable[[float], Reminder | None]) -> None:
+        await self._change(
+            reminder.key,
+            lambda: {reminder.name: following(self._clock.wall())} if self.is_current(reminder) else {},
+        )
+
+    def delivered(self, reminder: Reminder, *, failed: bool) -> None:
+        self._under_way.pop(reminder, None)
+        if failed and self.is_current(reminder) and not reminder.waits:
+            self._try_again(reminder)
+        self._arm()
+
+    # Internal
+
+    async def _load(self) -> None:
+        for number, (part, data) in enumerate((await self._owned.load_reminders()).items(), 1):
+            key, name = unpack(part)
+            self._put(key, name, Reminder(key, name, *unpack(data)[:6]))
+            if number % AT_ONCE == 0:
+                await asyncio.sleep(0)
+
+    async def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> None:
+        """Store `changes()`, which is called after all earlier changes were made."""
+
+        async def attempt() -> None:
+            if new := changes():
+                parts = {
+                    pack([key, name]): None if one is None else one.encode() for name, one in new.items()
+                }
+                await self._owned.save_reminders(parts)
+            for name, reminder in new.items():
+                self._put(key, name, reminder)
+
+        await self._owned.run(attempt).result()
+
+    def _put(self, key: bytes, name: str, reminder: Reminder | None) -> None:
+        own = self._by_key.setdefault(key, {})
+        self._count -= own.pop(name, None) is not None
+        if reminder is not None:
+            own[name] = reminder
+            self._count += 1
+            self._schedule(reminder)
+        elif not own:
+            del self._by_key[key]
+        if len(self._heap) > 2 * self._count + UNDER_WAY:
+            self._heap = [entry for entry in self._heap if self.is_current(entry[2])]
+            heapify(self._heap)
+
+    def _try_again(self, reminder: Reminder) -> None:
+        later = reminder.postponed(self._clock.wall())
+        reminder.tries, reminder.until = later.tries, later.until
+        self._schedule(reminder)
+
+    def _schedule(self, reminder: Reminder) -> None:
+        reminder.waits = True
+        heappush(self._heap, (max(reminder.due, reminder.until), next(self._numbers), reminder))
+        self._arm()
+
+    def _arm(self) -> None:
+        """Have `_look` called when the next reminder can be delivered."""
+        if not self._heap or not self._owned.lasts():
+            return
+        now = self._clock.monotonic()
+        at = now + min(WAIT_S, self._heap[0][0] - self._clock.wall())
+        if len(self._under_way) >= UNDER_WAY:
+            at = max(at, next(iter(self._under_way.values())) + UNDER_WAY_S)
+        if max(at, now) < self._looks_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._looks_at = max(at, now)
+            self._timer = self._clock.call_later(max(at - now, 0.001), self._look)
+
+    def _look(self) -> None:
+        self._timer, self._looks_at = None, inf
+        now, due = self._clock.monotonic(), []
+        self._under_way = {one: since for one, since in self._under_way.items() if now < since + UNDER_WAY_S}
+        while self._heap and self._heap[0][0] <= self._clock.wall() and len(self._under_way) < UNDER_WAY:
+            reminder = heappop(self._heap)[2]
+            reminder.waits = False
+            if self.is_current(reminder):
+                self._under_way[reminder] = now
+                due.append(Due(self, reminder))
+        self._backlog.add(self._deliver, due)
+        self._arm()

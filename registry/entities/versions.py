@@ -1,0 +1,45 @@
+"""Versions of a state. A class with a `state_version` stores it with each state, and upgrades states of earlier versions."""
+
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from quorate.core import DecodeError
+
+State = TypeVar("State")
+
+
+@dataclass(frozen=True, slots=True)
+class Versioned(Generic[State]):
+    """A state, and the `state_version` of the class that has written it: the argument of `upgrade`."""
+
+    state: State
+    version: int
+
+
+def require_readable(kind: Any, version: int) -> None:
+    """Raise `DecodeError` for the version of a later class. This one would misread the state, and then overwrite it."""
+    own = kind.state_version
+    if version > own:
+        raise DecodeError(
+            f"the state has version {version}, but {kind.__qualname__}.state_version is {own} on this node; deploy the later version"
+        )
+
+
+def version_of(stored: object) -> int:
+    return stored.version if type(stored) is Versioned else 0
+
+
+def marked(server: Any, state: object) -> object:
+    """The state as it is stored."""
+    version = server._quorate_checkpoint_version
+    return Versioned(state, version) if version and state is not None else state
+
+
+def upgraded(server: Any, stored: object) -> Any:
+    """The state for this version of the class. Raises `DecodeError`, and what `upgrade` raises."""
+    version = version_of(stored)
+    require_readable(type(server), version)
+    state = stored.state if type(stored) is Versioned else stored
+    if state is None or version >= server._quorate_checkpoint_version or not hasattr(server, "upgrade"):
+        return state
+    return server.upgrade(Versioned(state, version))

@@ -1,0 +1,1 @@
+"""Where durable singletons and entities keep their state, and how an owner writes it."""

@@ -1,0 +1,121 @@
+"""States in the coordination store, which needs no other server. Every node keeps a copy of them in memory.
+
+A transaction has few operations, and a change may have many parts. So the parts of a state are hashed into `BUCKETS` records,
+and a change rewrites those that it touches.
+
+    sp/<owner>                 the fence
+    sp/<owner><key><bucket>    parts and their values; owner and key each begin with their length
+"""
+
+from collections import defaultdict
+
+from quorate.consensus import (
+    OPS_LIMIT,
+    VALUE_LIMIT_BYTES,
+    Delete,
+    Get,
+    KeyValue,
+    Op,
+    Put,
+    Store,
+    unchanged,
+)
+from quorate.core import TooLarge, pack, unpack
+from quorate.hashing import hash64
+from quorate.registry.records.keys import PARTS
+from quorate.registry.records.txn_groups import TxnGroups
+
+from .port import Changes, Fence, stale
+
+BUCKETS = 64  # another number would lose parts
+
+
+class CoordinationStates:
+    """A `StateStore`. See the module."""
+
+    name = "the coordination store"
+
+    def __init__(self, store: Store, groups: TxnGroups) -> None:
+        self._store = store
+        self._groups = groups
+
+    def knows(self, owner: bytes) -> bool:
+        """Whether this node's copy of the store has a fence for the owner."""
+        return self._store.peek(_head(owner)).value is not None
+
+    async def fence(self, owner: bytes) -> Fence | None:
+        return _fence_in(await self._store.get(_head(owner)))
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        buckets = await self._store.range(_head(owner) + _sized(key))
+        return {part: value for bucket in buckets for part, value in _parts_in(bucket).items()}
+
+    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        head = _head(owner)
+        touched: defaultdict[bytes, dict[bytes, bytes | None]] = defaultdict(dict)
+        for part, value in changes.items():
+            touched[head + _sized(key) + bytes([hash64(part) % BUCKETS])][part] = value
+        paths = [head, *touched]
+        found = [self._store.peek(path).value for path in paths]
+        fresh = False  # whether `found` is from the store itself, not from this node's copy
+        while True:
+            last = _fence_in(found[0])
+            # Without a fence, the owner was deleted, and this write is late.
+            refused = bool(changes) if last is None else last > fence
+            if refused and fresh:
+                raise stale(self, fence)
+            then: list[Op] = [] if refused else [Put(head, fence.text().encode())]
+            for path, bucket in zip(touched if then else (), found[1:], strict=False):
+                then.append(_changed(path, bucket, touched[path]))
+            guard = [unchanged(path, _revision(item)) for path, item in zip(paths, found, strict=True)]
+            result = await self._groups.txn(self._store.session.id, guard, then, map(Get, paths))
+            if result.succeeded and not refused:
+                return
+            found, fresh = found if result.succeeded else list(result.results), True
+
+    async def delete(self, owner: bytes, fence: Fence) -> None:
+        head = _head(owner)
+        while items := await self._store.range(head):
+            if (last := _fence_in(items[0])) is not None and last > fence:
+                raise stale(self, fence)
+            some = [Delete(item.key) for item in items[-OPS_LIMIT:]]  # the fence goes last
+            await self._store.txn([unchanged(head, items[0].mod_revision)], some)
+
+    async def close(self) -> None:
+        """The store belongs to the node."""
+
+
+def _sized(data: bytes) -> bytes:
+    return len(data).to_bytes(2, "big") + data
+
+
+def _head(owner: bytes) -> bytes:
+    return PARTS + _sized(owner)
+
+
+def _revision(item: KeyValue | None) -> int:
+    return 0 if item is None else item.mod_revision
+
+
+def _fence_in(item: KeyValue | None) -> Fence | None:
+    return None if item is None else Fence.parse(item.value.decode())
+
+
+def _parts_in(bucket: KeyValue | None) -> dict[bytes, bytes]:
+    flat = [] if bucket is None else unpack(bucket.value)
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def _changed(path: bytes, bucket: KeyValue | None, changes: Changes) -> Op:
+    """The operation that makes these changes to a bucket. Raises `TooLarge`."""
+    parts = {**_parts_in(bucket), **changes}
+    flat = [one for part, value in parts.items() if value is not None for one in (part, value)]
+    data = pack(flat)
+    if len(data) > VALUE_LIMIT_BYTES:
+        raise TooLarge(
+            f"the state is too large for the coordination store: one of its records would have {len(data)} bytes, over the "
+            f"limit of {VALUE_LIMIT_BYTES}; nothing was stored. Use a database: Node(states=...)",
+            size_bytes=len(data),
+            limit_bytes=VALUE_LIMIT_BYTES,
+        )
+    return Put(path, data) if flat else Delete(path)

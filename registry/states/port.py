@@ -1,0 +1,76 @@
+"""The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners.
+
+An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
+entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from quorate.registry.errors import StaleFence
+
+Changes = Mapping[bytes, bytes | None]
+"""New values by part. None deletes the part."""
+
+
+class Fence(NamedTuple):
+    """Orders all writes of one owner. Compare fences as tuples. Each number is below 2**63.
+
+    `era` grows when a new cluster takes the database over, because its fences begin again. `ownership` is the fence of
+    the singleton, and `write` counts the attempts under that.
+    """
+
+    era: int
+    ownership: int
+    write: int
+
+    def text(self) -> str:
+        """Digits that sort as the fences do."""
+        return ".".join(f"{number:019d}" for number in self)
+
+    @classmethod
+    def parse(cls, text: str) -> "Fence":
+        return cls(*map(int, text.split(".")))
+
+
+@runtime_checkable
+class StateStore(Protocol):
+    """See the module. All nodes that run a `Durable` class must use the same database.
+
+    A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
+    After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.
+    """
+
+    @property
+    def name(self) -> str:
+        """The kind of database, such as "postgres"."""
+        ...
+
+    async def fence(self, owner: bytes) -> Fence | None:
+        """The fence of the last write, or None if there was none."""
+        ...
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        """All parts of a state, with everything that `save` has confirmed."""
+        ...
+
+    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        """Store the fence and the changes, atomically and durably. Raises `StaleFence` if the owner has a higher fence.
+
+        Each ownership begins with a call without changes.
+        """
+        ...
+
+    async def delete(self, owner: bytes, fence: Fence) -> None:
+        """Delete all states of an owner. Earlier owners still cannot change them. Raises `StaleFence`."""
+        ...
+
+    async def close(self) -> None: ...
+
+
+def stale(store: StateStore, fence: Fence) -> StaleFence:
+    """The error for a write that a store has refused."""
+    return StaleFence(
+        f"the state store ({store.name}) has a later owner than the one with fence {fence.ownership}, so nothing was stored. "
+        "If this lasts, another cluster uses the same database"
+    )

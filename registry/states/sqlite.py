@@ -1,0 +1,95 @@
+"""States in one SQLite file, for a single node, or for nodes on the same machine. SQLite does not work on a network share."""
+
+import asyncio
+import sqlite3
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+from .port import Changes, Fence, stale
+
+T = TypeVar("T")
+
+SCHEMA = """
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = FULL;
+CREATE TABLE IF NOT EXISTS quorate_fences (owner BLOB PRIMARY KEY, fence TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS quorate_parts (
+    owner BLOB, key BLOB, part BLOB, value BLOB NOT NULL, PRIMARY KEY (owner, key, part)
+);
+"""
+RAISE_FENCE = """
+INSERT INTO quorate_fences VALUES (?, ?)
+ON CONFLICT DO UPDATE SET fence = excluded.fence WHERE fence <= excluded.fence
+"""
+
+
+class SqliteStates:
+    """A `StateStore`. The file is created when it is first needed, and used by one thread."""
+
+    name = "sqlite"
+
+    def __init__(self, path: str | Path) -> None:
+        self._path = path
+        self._thread = ThreadPoolExecutor(1, "quorate-sqlite")
+        self._database: sqlite3.Connection | None = None
+
+    async def fence(self, owner: bytes) -> Fence | None:
+        query = "SELECT fence FROM quorate_fences WHERE owner = ?"
+        row = await self._run(lambda database: database.execute(query, (owner,)).fetchone())
+        return None if row is None else Fence.parse(row[0])
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
+        return await self._run(lambda database: dict(database.execute(query, (owner, key))))
+
+    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        def write(database: sqlite3.Connection) -> None:
+            self._raise_fence(database, owner, fence)
+            database.executemany(
+                "DELETE FROM quorate_parts WHERE owner = ? AND key = ? AND part = ?",
+                [(owner, key, part) for part, value in changes.items() if value is None],
+            )
+            database.executemany(
+                "INSERT OR REPLACE INTO quorate_parts VALUES (?, ?, ?, ?)",
+                [(owner, key, part, value) for part, value in changes.items() if value is not None],
+            )
+
+        await self._run(write)
+
+    async def delete(self, owner: bytes, fence: Fence) -> None:
+        def write(database: sqlite3.Connection) -> None:
+            self._raise_fence(database, owner, fence)
+            database.execute("DELETE FROM quorate_parts WHERE owner = ?", (owner,))
+
+        await self._run(write)
+
+    async def close(self) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, self._disconnect)
+        self._thread.shutdown()
+
+    def _raise_fence(self, database: sqlite3.Connection, owner: bytes, fence: Fence) -> None:
+        if not database.execute(RAISE_FENCE, (owner, fence.text())).rowcount:
+            raise stale(self, fence)
+
+    async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run one transaction in the thread."""
+
+        def transaction() -> T:
+            try:
+                if self._database is None:
+                    self._database = sqlite3.connect(self._path)
+                    self._database.executescript(SCHEMA)
+                with self._database:
+                    return work(self._database)
+            except sqlite3.Error as error:
+                self._disconnect()
+                raise OSError(f"{self._path}: {error}") from error
+
+        return await asyncio.get_running_loop().run_in_executor(self._thread, transaction)
+
+    def _disconnect(self) -> None:
+        if self._database is not None:
+            self._database.close()
+            self._database = None

@@ -1,0 +1,99 @@
+"""Deletes the stored states and the reminders of singletons that were removed.
+
+A singleton that has stored something has two records: `STORED` and `IN_USE`. Its removal deletes only the second. Any node with
+the right state store then deletes the data, and at last the first record. If a new singleton of that name starts earlier, it does
+that itself (`owned.py`).
+"""
+
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import islice
+
+from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, unchanged
+from quorate.core import sleep, timeout
+from quorate.registry.backlog import Backlog
+from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
+
+from .owned import ATTEMPT_S, Stored, Stores
+
+log = logging.getLogger("quorate.registry")
+
+RETRY_S = 5.0
+AT_ONCE = 100  # names in one round
+
+
+class Sweeper:
+    """See the module. Each node has one."""
+
+    def __init__(self, stores: Stores) -> None:
+        self._stores = stores
+        self._store = stores.store
+        self._names: dict[bytes, None] = {}  # to look at
+        self._running = False
+        self._watch: Watch | None = None
+
+    def open(self) -> None:
+        self._watch = self._store.watch(IN_USE, self._changed)
+        Backlog(self._stores.clock).add(self._found, self._store.peek_range(STORED).value)
+
+    def close(self) -> None:
+        if self._watch is not None:
+            self._watch.cancel()
+            self._watch = None
+
+    async def accept_state_store(self) -> None:
+        """See `Singletons.accept_state_store`."""
+        for item in await self._store.range(STORED):
+            anywhere = replace(Stored.decode(item), moved=True).encode()
+            await self._store.txn([unchanged(item.key, item.mod_revision)], [Put(item.key, anywhere)])
+
+    def _changed(self, events: Sequence[Event]) -> None:
+        for event in events:
+            if event.now is None:
+                self._consider(event.key.removeprefix(IN_USE))
+
+    def _found(self, item: KeyValue) -> None:
+        self._consider(item.key.removeprefix(STORED))
+
+    def _consider(self, name: bytes) -> None:
+        if self._watch is not None and self._left(name) is not None:
+            self._names[name] = None
+            if not self._running:
+                self._running = True
+                self._stores.task(self._sweep())
+
+    def _left(self, name: bytes) -> KeyValue | None:
+        """The record of a removed singleton, if this node can delete its data."""
+        record = self._store.peek(STORED + name).value
+        if record is None or self._store.peek(IN_USE + name).value is not None:
+            return None
+        stored = Stored.decode(record)
+        return record if stored.moved or stored.store in ("", self._stores.states.name) else None
+
+    async def _sweep(self) -> None:
+        while self._names:
+            if not self._store.leads():  # the leader has probably done it by then
+                await sleep(self._stores.clock, RETRY_S)
+            failed = False
+            for name in list(islice(self._names, AT_ONCE)):
+                del self._names[name]
+                try:
+                    async with timeout(self._stores.clock, ATTEMPT_S):
+                        await self._delete(name)
+                except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+                    log.info("cannot delete the state of %r yet, will retry: %r", decode_name(name), error)
+                    self._names[name], failed = None, True
+            if failed:
+                await sleep(self._stores.clock, RETRY_S)
+        self._running = False
+
+    async def _delete(self, name: bytes) -> None:
+        record = self._left(name)
+        if record is None:
+            return
+        removed = [unchanged(record.key, record.mod_revision), absent(WANTS + name), absent(OWNERS + name)]
+        result = await self._store.txn(removed, [])
+        if result.succeeded:  # so later owners have higher fences than this revision
+            await self._stores.delete(name, Stored.decode(record), result.revision)
+            await self._store.txn(removed, [Delete(record.key)])

@@ -1,0 +1,320 @@
+"""`Durable`: what a caller was told is in the state store, whatever happens afterwards."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+import pytest
+
+from quorate import (
+    CallerError,
+    CallTimeout,
+    DoesNotStart,
+    Durable,
+    Exit,
+    NotCallable,
+    RemoteError,
+    Versioned,
+    raises,
+    reentrant,
+)
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import IN_USE, PARTS, STORED
+
+from .support import Database, both, cluster, find, kill_owner, move, owner
+
+stores = pytest.mark.parametrize("database", [False, True], ids=["coordination", "database"])
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    what: str
+
+
+class Jobs(Durable, name="jobs"):
+    idle_after_s = 5.0
+    state_types = (Job,)
+
+    def add(self, *ids: object) -> int:
+        for id_ in ids:
+            self.state["jobs"][id_] = Job(str(id_))
+        return len(self.state["jobs"])
+
+    def put(self, name: str, value: object) -> None:
+        self.state[name] = value
+
+    def read(self) -> dict[str, Any]:
+        return {name: dict(self.state[name]) if name == "jobs" else self.state[name] for name in self.state}
+
+    @raises(KeyError)
+    async def end_with(self, how: str) -> None:
+        self.state["ended"] = how
+        await asyncio.sleep(2)  # longer than a change waits without a message
+        errors = {"declared": KeyError(), "told": CallerError(KeyError()), "exit": Exit("done", reply=None)}
+        raise errors.get(how, ValueError(how))
+
+    @reentrant
+    async def wait(self) -> None:
+        await asyncio.sleep(100)
+
+    def put_later(self, after_s: float) -> None:
+        async def put() -> None:
+            await asyncio.sleep(after_s)
+            self.state["later"] = True
+
+        self.task = asyncio.create_task(put())
+
+    async def finish(self) -> None:
+        self.add("last")
+        await self.retire()
+        with pytest.raises(RuntimeError, match="cannot be changed"):
+            self.add("too late")
+
+
+class Converted(Durable, name="jobs"):
+    state_version = 2
+    state_types = (Job,)
+    upgrades: ClassVar[list[int]] = []
+
+    def upgrade(self, old: Versioned[Any]) -> None:
+        self.upgrades.append(old.version)
+        self.state["names"] = sorted(job.what for job in old.state["jobs"].values())
+        del self.state["jobs"]
+
+    def put(self, name: str, value: object) -> None:
+        self.state[name] = value
+
+    def read(self) -> dict[str, Any]:
+        return {name: self.state[name] for name in self.state}
+
+
+async def deploy(sim: Simulation, **settings: Any) -> None:
+    for short in ("n2", "n3"):
+        await sim.stop(short)
+        sim.configure(short, **settings)
+        sim.restart(short)
+        await sim.up(short)
+        await sim.run_for(3)
+
+
+@both
+@stores
+def test_the_state_survives_a_death_a_move_and_an_idle_time(entity: bool, database: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=Database() if database else None) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            assert await ref.call(Jobs.add, *range(300)) == 300
+            await kill_owner(sim)
+            assert await ref.call(Jobs.add, ("a", 1)) == 301
+            await move(sim)
+            await ref.call(Jobs.put, "jobs", {1: Job("one")})
+            await ref.call(Jobs.put, "list", [1])
+            await sim.run_for(12)
+            assert await ref.call(Jobs.read) == {"jobs": {1: Job("one")}, "list": [1]}
+
+    simulate(main)
+
+
+def test_only_changes_are_written() -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            for ids in (range(1000), [7], [], [1000]):
+                await ref.call(Jobs.add, *ids)
+            assert [len(changes) for changes in database.written] == [1000, 1]
+
+    simulate(main)
+
+
+@both
+def test_no_reply_leaves_before_the_store_has_the_state(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.put_later, 0.5)
+            database.down = True
+            await sim.run_for(0.6)
+            with pytest.raises(CallTimeout):  # it would show a change that is not durable
+                await ref.within(5).call(Jobs.read)
+            database.down = False
+            await ref.call(Jobs.put, "later", False)
+            database.arrive()
+            await kill_owner(sim)
+            assert await ref.call(Jobs.read) == {"later": False}
+
+    simulate(main)
+
+
+@both
+def test_a_late_write_of_an_earlier_owner_is_refused(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.put, "a", 1)
+            database.down = True
+            ref.cast(Jobs.put, "a", 2)
+            await sim.run_for(0.1)
+            sim.crash(short := owner(sim))
+            database.down = False
+            await sim.run_for(6)
+            assert await ref.call(Jobs.read) == {"a": 1}
+            database.arrive()
+            sim.restart(short)
+            await sim.run_for(3)
+            await kill_owner(sim)
+            assert await ref.call(Jobs.read) == {"a": 1}
+
+    simulate(main)
+
+
+@both
+def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            for count, how in enumerate(("declared", "told", "exit"), 1):
+                await asyncio.gather(ref.call(Jobs.end_with, how), return_exceptions=True)
+                assert len(database.written) == count
+            with pytest.raises(RemoteError):
+                await ref.call(Jobs.end_with, "crash")
+            await sim.run_for(2)
+            assert await ref.call(Jobs.read) == {"ended": "exit"}
+            with pytest.raises(NotCallable, match="nothing happened"):
+                await ref.call(Jobs.put)  # type: ignore[call-overload]  # on purpose
+
+    simulate(main)
+
+
+@both
+def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.put_later, 0.1)
+            ref.cast(Jobs.wait)
+            await sim.run_for(1.5)
+            assert database.written
+            await kill_owner(sim)
+            await ref.call(Jobs.put, "later", False)
+            await ref.call(Jobs.put_later, 0.1)
+            await sim.run_for(0.2)
+            await move(sim)
+            assert await ref.call(Jobs.read) == {"later": True}
+
+    simulate(main)
+
+
+@both
+@stores
+def test_retiring_deletes_the_state(entity: bool, database: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(states := Database()) if database else None) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.add, *range(200))
+            await ref.call(Jobs.finish)
+            await sim.run_for(7)
+            left = [
+                item.key
+                for item in await sim.node("n1").store.range(b"s")
+                if item.key[:3] in (PARTS, STORED, IN_USE)
+            ]
+            assert len(left) == (3 - database if entity else 0)  # those of the partition
+            assert not database or states.is_empty()
+            assert await (await find(sim, Jobs, entity=entity)).call(Jobs.read) == {}
+
+    simulate(main)
+
+
+def test_a_new_singleton_never_sees_the_state_of_a_removed_one() -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            await (await find(sim, Jobs, entity=False)).call(Jobs.add, 1)
+            database.down = True
+            await sim.node("n1").singletons.remove("x")
+            await sim.run_for(0.5)
+            ref = await find(sim, Jobs, entity=False)
+            database.down = False
+            assert await ref.call(Jobs.add, 2) == 1
+            await sim.run_for(20)
+            await kill_owner(sim)
+            assert await ref.call(Jobs.read) == {"jobs": {2: Job("2")}}
+
+    simulate(main)
+
+
+@both
+def test_callers_are_told_that_the_database_is_down(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            database.down = True
+            ref = await find(sim, Jobs, entity=entity)
+            with pytest.raises(DoesNotStart, match="the database is down"):
+                await ref.within(60).call(Jobs.read)
+
+    simulate(main)
+
+
+@stores
+def test_it_does_not_start_with_a_store_that_lacks_its_state(database: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=Database()) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            await ref.call(Jobs.add, 1)
+            await deploy(sim, states=Database() if database else None)
+            for _ in range(2):
+                with pytest.raises(DoesNotStart, match="was kept in test"):
+                    await ref.call(Jobs.read)
+            await sim.node("n1").singletons.accept_state_store()
+            await sim.run_for(1)
+            assert await ref.call(Jobs.add, 2) == 1
+
+    simulate(main)
+
+
+def test_a_new_cluster_takes_the_database_over_although_its_fences_are_lower() -> None:
+    database = Database()
+
+    async def main(before: int) -> int:
+        async with cluster(Jobs, states=database) as sim:
+            for number in range(before):
+                await find(sim, Jobs, entity=False, key=str(number))
+            return await (await find(sim, Jobs, entity=False)).call(Jobs.add, before)
+
+    assert [simulate(lambda: main(5)), simulate(lambda: main(0))] == [1, 2]
+
+
+def test_a_state_that_is_too_large_for_the_coordination_store_fails_its_call_and_stays_as_it_was() -> None:
+    async def main() -> None:
+        async with cluster(Jobs) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            await ref.call(Jobs.put, "a", 1)
+            with pytest.raises(RemoteError, match="Use a database"):
+                await ref.call(Jobs.put, "a", bytes(1 << 20))
+            assert await ref.call(Jobs.read) == {"a": 1}
+
+    simulate(main)
+
+
+def test_a_state_is_upgraded_once_and_an_older_class_does_not_touch_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Converted, "upgrades", [])
+
+    async def main() -> None:
+        async with cluster(Jobs) as sim:
+            ref, new = [await find(sim, Jobs, entity=True, key=key) for key in "xy"]
+            await ref.call(Jobs.add, "b", "a")
+            await deploy(sim, exports=[Converted])
+            assert await ref.call(Converted.read) == {"names": ["a", "b"]}
+            await new.call(Converted.put, "names", [])
+            await deploy(sim, exports=[Converted])
+            assert [await one.call(Converted.read) for one in (ref, new)] == [
+                {"names": ["a", "b"]},
+                {"names": []},
+            ]
+            assert Converted.upgrades == [0]
+            await deploy(sim, exports=[Jobs])
+            with pytest.raises(DoesNotStart, match="has version 2"):
+                await ref.call(Jobs.read)
+
+    simulate(main)

@@ -1,0 +1,173 @@
+"""All state stores do what the port says. Those with a server need `redis-server`, or `initdb` and `postgres`, on the path."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from quorate import ConfigError, Fence, Name, Node, StaleFence, StateStore
+from quorate.registry import state_store
+from quorate.registry.states.coordination import CoordinationStates
+from tests.core.links.support import free_port
+from tests.support import run
+
+from .test_durable import Job, Jobs
+
+
+@contextmanager
+def serving(command: list[str], ready: str, user: str | None) -> Iterator[None]:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        command, stdout=pipe, stderr=subprocess.STDOUT, text=True, user=user, cwd="/"
+    ) as server:
+        try:
+            assert server.stdout is not None and any(ready in line.lower() for line in server.stdout)
+            yield
+        finally:
+            server.terminate()
+
+
+def program(name: str) -> str:
+    places = [os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
+    return shutil.which(name, path=os.pathsep.join(places)) or pytest.skip(f"{name} is not installed")
+
+
+@pytest.fixture(scope="module", params=["coordination", "sqlite", "redis", "postgres"])
+def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
+    with tempfile.TemporaryDirectory() as folder:
+        if request.param == "coordination":
+            yield None
+        elif request.param == "sqlite":
+            yield f"sqlite://{folder}/states.db"
+        elif request.param == "redis":
+            port = free_port()
+            command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", folder]
+            with serving(command, "ready to accept", None):
+                yield f"redis://127.0.0.1:{port}"
+        else:
+            initdb, user = program("initdb"), "nobody" if os.getuid() == 0 else None  # it refuses root
+            if user is not None:
+                shutil.chown(folder, user)
+            arguments = [initdb, "--no-sync", "--auth=trust", "--username=test", folder]
+            subprocess.run(arguments, check=True, capture_output=True, user=user, cwd="/")
+            command = [
+                program("postgres"),
+                "-D",
+                folder,
+                "-k",
+                folder,
+                "-h",
+                "",
+                "-c",
+                "log_min_messages=log",
+            ]
+            with serving(command, "ready to accept", user):
+                yield f"postgresql://test@/postgres?host={folder}"
+
+
+@asynccontextmanager
+async def opened(address: str | None) -> AsyncIterator[StateStore]:
+    if address is None:
+        async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
+            await node.ready()
+            yield CoordinationStates(node.store, node.singletons._host.groups)
+        return
+    store = state_store(address)
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+def test_a_store_keeps_owners_keys_and_parts_apart(address: str | None) -> None:
+    async def main() -> None:
+        async with opened(address) as store:
+            owner, long = uuid4().bytes, os.urandom(3000)
+            places = [(owner, b""), (owner, b"\0"), (owner + b"\0", b""), (owner, long)]
+            assert await store.fence(owner) is None
+            for number, (one, key) in enumerate(places):
+                await store.save(one, b"", Fence(0, 1, 2 * number), {})
+                await store.save(one, key, Fence(0, 1, 2 * number + 1), {b"": b"%d" % number, long: b""})
+            assert [await store.load(*place) for place in places] == [
+                {b"": b"%d" % n, long: b""} for n in range(4)
+            ]
+            many = {b"%d" % number: b"x" for number in range(3000)}
+            await store.save(owner, b"", Fence(0, 1, 10), {**many, b"": None, long: None, b"unknown": None})
+            assert await store.load(owner, b"") == many
+            await store.delete(owner, Fence(0, 2, 0))
+            assert [bool(await store.load(*place)) for place in places] == [False, False, True, False]
+
+    run(main())
+
+
+def test_a_store_refuses_a_lower_fence(address: str | None) -> None:
+    async def main() -> None:
+        async with opened(address) as store:
+            owner, fence = uuid4().bytes, Fence(1, 2**62 + 1, 10)
+            await store.save(owner, b"", fence, {})
+            await store.save(owner, b"", fence, {b"a": b"1"})
+            for lower in (
+                Fence(0, 2**62 + 2, 11),
+                Fence(1, 2**62, 11),
+                Fence(1, 9, 11),
+                Fence(1, 2**62 + 1, 9),
+            ):
+                for write in (store.save(owner, b"", lower, {b"a": b"2"}), store.delete(owner, lower)):
+                    with pytest.raises(StaleFence):
+                        await write
+            assert (await store.fence(owner), await store.load(owner, b"")) == (fence, {b"a": b"1"})
+            await store.delete(owner, Fence(2, 0, 0))
+            with pytest.raises(StaleFence):
+                await store.save(owner, b"", fence, {b"a": b"3"})
+
+    run(main())
+
+
+def test_of_concurrent_writes_the_highest_fence_stays_with_all_its_parts(address: str | None) -> None:
+    async def main() -> None:
+        async with opened(address) as store:
+            owner, order = uuid4().bytes, [3, 8, 1, 9, 4, 7, 2]
+            await store.save(owner, b"", Fence(0, 0, 0), {})
+            writes = [
+                store.save(owner, b"", Fence(0, n, 0), dict.fromkeys([b"a", b"b"], b"%d" % n)) for n in order
+            ]
+            errors = await asyncio.gather(*writes, return_exceptions=True)
+            assert all(error is None or isinstance(error, StaleFence) for error in errors)
+            assert await store.load(owner, b"") == {b"a": b"9", b"b": b"9"}
+
+    run(main())
+
+
+def test_a_real_node_finds_its_state_after_a_restart(address: str | None, tmp_path: Path) -> None:
+    async def main() -> None:
+        name, data_dir = f"a@127.0.0.1:{free_port()}", None if address else tmp_path
+        for count in (1, 2):
+            node = Node(
+                name,
+                cookie="a cookie for tests",
+                data_dir=data_dir,
+                states=address,
+                exports=[Jobs],
+                tune_gc=False,
+            )
+            async with node:
+                await node.ready()
+                for ref in (node.entity(Jobs, "x"), await node.singleton(Name(Jobs, "x"))):
+                    assert await ref.call(Jobs.add, count) == count
+                    assert (await ref.call(Jobs.read))["jobs"][1] == Job("1")
+
+    run(main())
+
+
+@pytest.mark.parametrize("states", ["", "sqlite://", "mysql://secret@db", "redis://:secret@db:port", 7])
+def test_an_invalid_address_is_refused_without_showing_its_password(states: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        Node("a@127.0.0.1", cookie="a cookie for tests", states=states)
+    assert "secret" not in str(caught.value)
