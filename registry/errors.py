@@ -73,7 +73,7 @@ class NotASingleton(SingletonError):
 class DoesNotStart(SingletonError, CallError):
     """The singleton failed to start several times in a row, with the error in the message. The call was not handled.
 
-    The start is retried at least every 5 s. Fix the cause, then call again.
+    The message says when the start is tried again. Fix the cause, then call again.
     """
 
 

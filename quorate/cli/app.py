@@ -296,13 +296,13 @@ def whereis(
         raise CommandFailed(f"no process has the name {name!r}")
     entry = _expect(dict, found, "whereis")
     if "owner" in entry:  # a singleton, possibly without an owner yet
-        kept = ("name", "fence", "kind", "assigned", "pin", "paused")
+        kept = ("name", "fence", "kind", "assigned", "pin", "paused", "failed")
         entry = {"node": entry["owner"], **{key: entry.get(key) for key in kept}}
     if json:
         output.print_json(entry)
     else:
         shown = {"name": "", "node": "", "pid": "", "fence": ""} | entry
-        shown["node"] = shown["node"] or ("paused" if entry.get("paused") else "nowhere yet")
+        shown["node"] = shown["node"] or output.why_nowhere(entry)
         columns = ("name", "node", "pid", "fence")
         output.print_rows(columns, [[shown[key] for key in columns]], numbers=("fence",))
     if not entry["node"]:

@@ -178,7 +178,7 @@ def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: boo
     rows = []
     for item in singletons:
         owner, assigned, pin = item.get("owner"), item.get("assigned"), item.get("pin")
-        nowhere = "paused" if item.get("paused") else "nowhere yet"
+        nowhere = why_nowhere(item)
         notes = [f"moving to {assigned}"] if owner and assigned and owner != assigned else []
         notes += [f"pinned to {pin}"] if pin else []
         if item.get("error"):
@@ -189,6 +189,11 @@ def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: boo
         rows.append([item.get("name"), owner or nowhere, item.get("fence") or "", ", ".join(notes)])
     where = "runs on" if up_to_date else "last known on"
     print_rows(("singleton", where, "fence", ""), rows, numbers=("fence",))
+
+
+def why_nowhere(singleton: Mapping[str, Any]) -> str:
+    """What to show instead of the node of a singleton that has no owner."""
+    return next((state for state in ("paused", "failed") if singleton.get(state)), "nowhere yet")
 
 
 def _plain(value: object) -> object:

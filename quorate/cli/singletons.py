@@ -46,9 +46,9 @@ def pause(name: Singleton, at: At = None, cookie_file: CookieFile = None, json: 
 
 
 def resume(name: Singleton, at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:
-    """Let a paused singleton run again."""
+    """Let a paused singleton run again, or try to start a failed one now."""
     _change("resume", name, at, cookie_file)
-    _say(json, {"name": name, "paused": False}, f"{name} runs again")
+    _say(json, {"name": name, "paused": False}, f"{name} may run again")
 
 
 def remove(

@@ -27,6 +27,7 @@ from .singleton_records import (
 log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
+FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than the restart of a database
 
 
 class DirectoryListener(Protocol):
@@ -35,7 +36,7 @@ class DirectoryListener(Protocol):
     def want_changed(self, name: bytes) -> None: ...
 
     def place_changed(self, name: bytes) -> None:
-        """The assignment of a name has changed, or what is known about the node that it is assigned to."""
+        """The assignment of a name has changed, or what is known about the node that it is assigned to, or `rests_until`."""
         ...
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None: ...
@@ -56,11 +57,13 @@ class Directory:
         self.places: dict[bytes, tuple[str, int]] = {}  # the node, and the revision of the assignment
         self.owners: dict[bytes, OwnerRecord] = {}
         self.failures: dict[bytes, StartFailure] = {}
+        self._failed_at: dict[bytes, float] = {}  # when this node saw each of them
         self.members: dict[str, Member] = {}
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
         self._store = store
         self._codec = codec
+        self._clock = clock
         self._listener: DirectoryListener | None = None
         self.known_as_of = float("-inf")  # and all that were made before this time
         self._next_known = 0
@@ -152,6 +155,37 @@ class Directory:
             return f"all nodes for {want.kind} are cordoned"
         return None
 
+    def failure(self, name: bytes) -> StartFailure | None:
+        """Why a singleton does not start, unless its spec was written since, for example by `resume`."""
+        failure, want = self.failures.get(name), self.wants.get(name)
+        return None if failure is None or (want is not None and want.revision > failure.revision) else failure
+
+    def next_failure(self, name: bytes, host: Pid, error: str, tries: int, retry_s: float) -> StartFailure:
+        """The record of one more failed start, on this host."""
+        last, want = self.failure(name), self.wants.get(name)
+        failing_s, tried = 0.0, [host]
+        if last is not None:
+            failing_s = last.failing_s + self._clock.monotonic() - self._failed_at[name]
+            alive = {member.host for member in self.members.values()}
+            tried += [one for one in last.tried if one != host and one in alive]
+        revision = want.revision if want is not None else 0
+        return StartFailure(host.node, error, tries, retry_s, revision, failing_s, tuple(tried))
+
+    def has_failed(self, name: bytes, failure: StartFailure | None = None) -> bool:
+        """Whether a singleton has not started for `FAILED_S`, and on none of the nodes that take it now.
+
+        A node that has restarted counts as a new one. A partition never fails, because all its entities depend on it.
+        """
+        failure, want = failure or self.failure(name), self.wants.get(name)
+        if failure is None or failure.failing_s < FAILED_S or want is None or is_partition(name):
+            return False
+        tried = set(failure.tried)
+        return all(one.host in tried for one in self.members.values() if one.takes(want.kind, want.where))
+
+    def rests_until(self, name: bytes) -> float:
+        """The time before which no node tries to start a singleton, because it has failed."""
+        return self._failed_at[name] + self.failures[name].rest_s if self.has_failed(name) else float("-inf")
+
     def _each(self, take: Callable[[bytes, KeyValue | None, int], None], events: Sequence[Event]) -> None:
         self._backlog.add(lambda event: take(event.key, event.now, event.revision), events)
 
@@ -175,7 +209,8 @@ class Directory:
             self.partitions += (name in self.wants) - (before is not None)
         if self._listener is not None:
             self._listener.want_changed(name)
-            if before is not None and before.where != self.wants.get(name, before).where:
+            other_nodes = before is not None and before.where != self.wants.get(name, before).where
+            if other_nodes or name in self.failures:
                 self._listener.place_changed(name)
 
     def _place(self, key: bytes, item: KeyValue | None, revision: int) -> None:
@@ -195,8 +230,10 @@ class Directory:
     def _failure(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(FAILURES) :]
         _set(self.failures, name, self._read(decode_failure, item))
+        _set(self._failed_at, name, self._clock.monotonic() if name in self.failures else None)
         if self._listener is not None:
             self._listener.failure_changed(name)
+            self._listener.place_changed(name)
 
     def _member(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         node = key[len(MEMBERS) :].decode(errors="replace")
@@ -209,6 +246,7 @@ class Directory:
         hosts = any(one is not None and one.weight > 0 and one.exports for one in (before, now))
         if hosts and (now is None or not now.placed_like(before)):
             self._listener.members_changed()
+            self._backlog.add(self._listener.place_changed, list(self.failures))
         if (before and before.host) != (now and now.host):
             names = [name for name, (where, _) in self.places.items() if where == node]
             self._backlog.add(self._listener.place_changed, names)

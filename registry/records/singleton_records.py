@@ -18,6 +18,7 @@ CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this si
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
 STATE_BYTES = 64 * 1024 * 1024  # of a state: above this, it cannot move to another node
 MISSING_LIMIT = 16  # states of earlier owners that the store lists for each singleton
+LONGEST_REST_S = 600.0  # between two tries to start a singleton that has failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,13 +143,23 @@ class History:
 @record(frozen=True, slots=True)
 class StartFailure:
     """A singleton failed to start `tries` times in a row, the last time on `node`. The next try follows in
-    `retry_s` seconds.
+    `retry_s` seconds, unless it has failed (`Directory.has_failed`).
+
+    With the spec of `revision`, it has been failing for `failing_s` seconds, and on the hosts in `tried`.
     """
 
     node: str
     error: str
     tries: int
     retry_s: float
+    revision: int
+    failing_s: float = 0.0
+    tried: tuple[Pid, ...] = ()
+
+    @property
+    def rest_s(self) -> float:
+        """The time between two tries of a singleton that has failed. It prolongs an outage by a tenth at most."""
+        return min(self.failing_s / 10, LONGEST_REST_S)
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
@@ -241,14 +252,19 @@ def _decode_missing(value: object, item: KeyValue) -> Missing:
 
 
 def encode_failure(codec: Codec, failure: StartFailure) -> bytes:
-    return codec.encode([failure.node, failure.error, failure.tries, float(failure.retry_s)])
+    later = [failure.revision, float(failure.failing_s), failure.tried]
+    return codec.encode([failure.node, failure.error, failure.tries, float(failure.retry_s), *later])
 
 
 def decode_failure(codec: Codec, item: KeyValue) -> StartFailure:
     """Raises `DecodeError`."""
     match codec.decode(item.value):
-        case [str(node), str(error), int(tries), float(retry_s)]:
-            return StartFailure(node, error, tries, retry_s)
+        case [str(node), str(error), int(tries), float(retry_s), *more]:
+            match more:
+                case [int(revision), float(failing_s), (list() | tuple()) as tried, *_]:
+                    hosts = tuple([one for one in tried if isinstance(one, Pid)])
+                    return StartFailure(node, error, tries, retry_s, revision, failing_s, hosts)
+            return StartFailure(node, error, tries, retry_s, item.mod_revision)
     raise _bad(item)
 
 

@@ -10,8 +10,9 @@ class SingletonStatus:
     """One singleton: the node it is assigned to, and who has owned it since which fence.
 
     `phase` is what this node is doing with it. If it does not start, `error` says why, and `failed_starts`
-    how often in a row. `cannot_move` says why it stays where it is although it is assigned to another node;
-    only the node that it runs on knows that.
+    how often in a row. It has `failed` if it has started on no node for ten minutes; then it is tried only rarely.
+    `cannot_move` says why it stays where it is although it is assigned to another node; only the node that it runs
+    on knows that.
     """
 
     name: object
@@ -25,6 +26,7 @@ class SingletonStatus:
     failed_starts: int = 0
     cannot_move: str | None = None
     paused: bool = False
+    failed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

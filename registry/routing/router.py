@@ -322,7 +322,7 @@ class SingletonProxy:
             for effect in self.route.removed():
                 assert isinstance(effect, Fail)
                 self._fail(effect)
-        failure = self.router.directory.failures.get(self.name)
+        failure = self.router.directory.failure(self.name)
         if failure is not None and failure.tries >= PATIENT_TRIES:
             for effect in self.route.refuse_calls():
                 assert isinstance(effect, Fail)
@@ -386,10 +386,14 @@ class SingletonProxy:
             pending.fail(NoProcess(f"the singleton {self.term!r} was removed, so the call was not handled"))
         elif effect.failure is Failure.NO_OWNER:
             why = self.router.directory.failures[self.name]
+            what, when = "does not start", f"{why.retry_s:.1f} s"
+            if self.router.directory.has_failed(self.name):
+                what = f"has failed, because it has started on no node for {why.failing_s // 60:.0f} minutes. Last"
+                when = f"{why.rest_s:.0f} s, or when it is resumed"
             pending.fail(
                 DoesNotStart(
-                    f"the singleton {self.term!r} does not start on {why.node}: {why.error} ({why.tries} tries, the next "
-                    f"one within {why.retry_s:.1f} s); the call was not handled"
+                    f"the singleton {self.term!r} {what} on {why.node}: {why.error} ({why.tries} tries, the next "
+                    f"one within {when}); the call was not handled"
                 )
             )
         else:

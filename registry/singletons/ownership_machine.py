@@ -213,6 +213,7 @@ class Ownership:
         "_not_before",
         "_op",
         "_removing",
+        "_rests_until",
         "_started_at",
         "_target",
         "closing",
@@ -250,6 +251,7 @@ class Ownership:
         self._target: Pid | None = None
         self._failures = 0
         self._not_before = float("-inf")
+        self._rests_until = float("-inf")
         self._move_failures = 0
         self._move_not_before = float("-inf")
         self._started_at = 0.0
@@ -290,8 +292,14 @@ class Ownership:
             self.phase = Phase.IDLE
         return []
 
-    def assigned(self, where: Target | None, revision: int, now: float) -> list[Effect]:
-        """The store said at `revision` where the singleton should be; or what is known about that node has changed."""
+    def assigned(
+        self, where: Target | None, revision: int, now: float, *, rests_until: float = float("-inf")
+    ) -> list[Effect]:
+        """The store said at `revision` where the singleton should be; or what is known about that node has changed.
+
+        A singleton that has failed is not acquired before `rests_until`.
+        """
+        self._rests_until = rests_until
         if revision < self.where_revision:
             return []
         self.where, self.where_revision = where, revision
@@ -476,8 +484,8 @@ class Ownership:
             return [Start(own)]
         if self.closing or self.paused or not self.wanted or self.where is None or self.where.host != self.me:
             return []
-        if now < self._not_before:
-            return [Wait(self._not_before - now)]
+        if now < (not_before := max(self._not_before, self._rests_until)):
+            return [Wait(not_before - now)]
         self.phase = Phase.ACQUIRING
         self._op += 1
         return [Acquire(self._op, self.session, self.where_revision)]

@@ -68,7 +68,8 @@ class SingletonRunner(RunnerBase):
 
     def place_changed(self) -> None:
         where, revision = self.host.directory.place(self.name)
-        self.perform(self.machine.assigned(where, revision, self.host.now()))
+        rests_until = self.host.directory.rests_until(self.name)
+        self.perform(self.machine.assigned(where, revision, self.host.now(), rests_until=rests_until))
         if self.instance is not None and not self.machine.started and self._is_elsewhere():
             self.later(self._stop_start(self.instance, self._is_elsewhere))
 
@@ -180,10 +181,7 @@ class SingletonRunner(RunnerBase):
     async def release(self, effect: o.Release) -> None:
         try:
             parked = self.host.parking.get(self.name, effect.fence)
-            failure = None
-            if self.failed:
-                retry_s = self.machine.retry_s(self.host.now())
-                failure = StartFailure(self.host.node.name, self.error, self.failed, retry_s)
+            failure = self._failure() if self.failed else None
             own, revision = await self.records.release(
                 effect.fence, self.machine.session, parked=parked, failure=failure
             )
@@ -192,6 +190,14 @@ class SingletonRunner(RunnerBase):
             self.send_message(self.machine.release_failed, effect.op)
             return
         self.send_message(self.machine.released, effect.op, own, revision)
+
+    def _failure(self) -> StartFailure:
+        """Return the record of the start that has just failed. If the singleton has failed with it, log that."""
+        directory, retry_s = self.host.directory, self.machine.retry_s(self.host.now())
+        failure = directory.next_failure(self.name, self.host.pid, self.error, self.failed, retry_s)
+        if directory.has_failed(self.name, failure) and not directory.has_failed(self.name):
+            self.host.report("%s started on no node for a long time; see `quorate singletons`", self.name)
+        return failure
 
     def accept(self, effect: d.Accept) -> None:
         """Pass the message to the process that runs here."""

@@ -265,7 +265,7 @@ class Singletons:
         await self._wants.pause(name, timeout_s, paused=True)
 
     async def resume(self, name: object, *, timeout_s: float | None = None) -> None:
-        """Let a paused singleton run again."""
+        """Let a paused singleton run again. One that has failed is tried again now."""
         await self._wants.pause(name, timeout_s, paused=False)
 
     async def change(self, action: str, name: object) -> None:
@@ -344,6 +344,7 @@ class Singletons:
             failed_starts=failure.tries if failure is not None else 0,
             cannot_move=cannot_move,
             paused=want.paused,
+            failed=directory.has_failed(name),
         )
 
     def members(self) -> list[Member]:
