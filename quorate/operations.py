@@ -7,14 +7,14 @@ from typing import Any, Protocol
 from quorate.consensus import NoQuorum, RaftStore, Store
 from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
-from quorate.registry import DrainReport, Registry, Singletons, names_page
+from quorate.registry import DrainReport, Registry, Singletons, Where, names_page
 
 from . import inspection
 from .cluster_store import REPLICATED
 from .members import Member
 from .outage import MAJORITY_LOST
 
-SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate names` lists all
+SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 PART_BYTES = 1 << 20  # of a backup, in one message
 KEPT_S = 60.0  # after the last request for a part
 
@@ -52,6 +52,8 @@ class Operations:
         node.admin.add("status", self._status)
         node.admin.add("names", self._names)
         node.admin.add("whereis", self._whereis)
+        node.admin.add("singletons", self._singletons)
+        node.admin.add("ensure", self._ensure)
         node.admin.add("move", self._move)
         node.admin.add("change_singleton", self._change_singleton)
         node.admin.add("cordon", self._cordon)
@@ -136,6 +138,16 @@ class Operations:
         if isinstance(owner, Pid) and owner.node == self._node.name:
             return inspection.one(self._node, str(owner), state=state)
         return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}
+
+    async def _singletons(self, args: Any) -> object:
+        prefix, after = args
+        page, after = await self._parts.singletons.page(str(prefix), after)
+        return {"singletons": [inspection.singleton(one) for one in page], "after": after}
+
+    async def _ensure(self, args: Any) -> object:
+        name, kind, roles, zones, tags, apart = args
+        where, apart = Where(roles=roles, zones=zones, tags=tags), None if apart is None else str(apart)
+        return await self._parts.singletons.ensure_exported(str(name), str(kind), where, apart)
 
     async def _move(self, args: Any) -> object:
         name, node = args

@@ -14,8 +14,8 @@ from .backup import backup, recover, restore, store_app
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
-from .options import At, CookieFile, Json
-from .singletons import cordon, move, pause, remove, resume, uncordon
+from .options import At, CookieFile, Json, split, tags_of
+from .singletons import cordon, ensure, move, pause, remove, resume, singletons, uncordon, unpin
 
 app = typer.Typer(
     name="quorate",
@@ -28,7 +28,20 @@ app = typer.Typer(
 app.add_typer(jepsen_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
-for command in (backup, restore, recover, move, pause, resume, remove, cordon, uncordon):
+for command in (
+    backup,
+    restore,
+    recover,
+    singletons,
+    ensure,
+    move,
+    unpin,
+    pause,
+    resume,
+    remove,
+    cordon,
+    uncordon,
+):
     app.command()(command)
 
 
@@ -169,10 +182,10 @@ def node(
     )
     options = NodeOptions(
         name=name,
-        seeds=_split(seed),
+        seeds=split(seed),
         discover=discover,
         voters=_voters(voters),
-        cluster=_split(cluster),
+        cluster=split(cluster),
         data_dir=data_dir,
         role=role,
         store=store,
@@ -182,10 +195,10 @@ def node(
         exports=list(export or ()),
         applications=list(application or ()),
         weight=weight,
-        roles=_split(roles),
+        roles=split(roles),
         zone=zone,
         version=app_version,
-        tags=_tags(tag),
+        tags=tags_of(tag),
         metrics=metrics,
         listen_host=listen_host,
         drain_s=drain_s,
@@ -267,7 +280,7 @@ def names(
     json: Json = False,
 ) -> None:
     """List the names of processes and singletons in the cluster, with their owners."""
-    found = connect.ask_for_names(at, prefix, cookie_file=cookie_file)
+    found = connect.ask_for_all(at, "names", prefix, cookie_file=cookie_file)
     if json:
         output.print_json(found)
         return
@@ -350,20 +363,8 @@ def demo(
     raise typer.Exit(run_demo(plain=plain, as_json=json, store=store))
 
 
-def _split(texts: list[str] | None) -> list[str]:
-    """Split the values of a repeatable option, which may each be a list separated by commas."""
-    return [part.strip() for text in texts or () for part in text.split(",") if part.strip()]
-
-
-def _tags(texts: list[str] | None) -> dict[str, str]:
-    for text in texts or ():
-        if "=" not in text:
-            raise typer.BadParameter(f"{text!r} is not KEY=VALUE", param_hint="--tag")
-    return {key: value for key, _, value in (text.partition("=") for text in texts or ())}
-
-
 def _voters(texts: list[str] | None) -> list[str] | int:
-    names = _split(texts)
+    names = split(texts)
     return int(names[0]) if len(names) == 1 and names[0].isdecimal() else names
 
 

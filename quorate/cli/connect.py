@@ -33,9 +33,11 @@ def ask(
     return run_command(_ask(_node(node), op, args, cookie_file, timeout_s))
 
 
-def ask_for_names(node: str | None, prefix: str, *, cookie_file: Path | None = None) -> list[dict[str, Any]]:
-    """Return all names that begin with `prefix`. They are requested in pages. Raises the errors of `ask`."""
-    return run_command(_ask_for_names(_node(node), prefix, cookie_file))
+def ask_for_all(
+    node: str | None, op: str, prefix: str, *, cookie_file: Path | None = None
+) -> list[dict[str, Any]]:
+    """Return all "names" or "singletons" that begin with `prefix`. They are requested in pages. Raises the errors of `ask`."""
+    return run_command(_ask_for_all(_node(node), op, prefix, cookie_file))
 
 
 def ask_for_process(
@@ -117,13 +119,13 @@ async def _ask_for_process(node: str, which: str, state: bool, cookie_file: Path
     raise CommandFailed(f"{which} keeps moving between nodes: try again")
 
 
-async def _ask_for_names(node: str, prefix: str, cookie_file: Path | None) -> list[dict[str, Any]]:
+async def _ask_for_all(node: str, op: str, prefix: str, cookie_file: Path | None) -> list[dict[str, Any]]:
     names: list[dict[str, Any]] = []
     after = b""
     async with _client(node, cookie_file) as client:
         while True:
-            match await client.request("names", [prefix, after], timeout_s=10.0):
-                case {"names": list(some), "after": bytes(after)}:
+            match await client.request(op, [prefix, after], timeout_s=10.0):
+                case {"after": bytes(after), **page} if isinstance(some := page.get(op), list):
                     names += some
                 case _:
                     raise _another_version(node)

@@ -21,3 +21,16 @@ CookieFile = Annotated[
         metavar="FILE",
     ),
 ]
+
+
+def split(texts: list[str] | None) -> list[str]:
+    """Split the values of a repeatable option, which may each be a list separated by commas."""
+    return [part.strip() for text in texts or () for part in text.split(",") if part.strip()]
+
+
+def tags_of(texts: list[str] | None) -> dict[str, str]:
+    """Read the values of `--tag`."""
+    for text in texts or ():
+        if "=" not in text:
+            raise typer.BadParameter(f"{text!r} is not KEY=VALUE", param_hint="--tag")
+    return {key: value for key, _, value in (text.partition("=") for text in texts or ())}

@@ -167,7 +167,7 @@ def print_status(status: Mapping[str, Any]) -> None:
         print_singletons(singletons, up_to_date=session_s > 0)
     more = int(status.get("more_singletons") or 0)
     if more:
-        console().print(f"and {more:,} more singletons: `quorate names` lists all")
+        console().print(f"and {more:,} more singletons: `quorate singletons` lists all")
 
 
 def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: bool) -> None:

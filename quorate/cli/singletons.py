@@ -1,4 +1,4 @@
-"""The commands that change singletons: `quorate move`, `pause`, `resume`, `remove`, `cordon` and `uncordon`."""
+"""The commands that list, start, move and stop singletons, and those that cordon a node."""
 
 from typing import Annotated
 
@@ -6,11 +6,53 @@ import typer
 
 from . import connect, output
 from .failures import CommandFailed
-from .options import At, CookieFile, Json
+from .options import At, CookieFile, Json, split, tags_of
 
 ANSWER_S = 90.0  # a removed singleton may take 70 s to stop
 
 Singleton = Annotated[str, typer.Argument(help="A singleton.")]
+
+
+def singletons(
+    prefix: Annotated[str, typer.Argument(help="List only singletons that begin with this.")] = "",
+    at: At = None,
+    cookie_file: CookieFile = None,
+    json: Json = False,
+) -> None:
+    """List the singletons of the cluster: where each runs, or why it does not."""
+    found = connect.ask_for_all(at, "singletons", prefix, cookie_file=cookie_file)
+    if json:
+        output.print_json(found)
+    else:
+        output.print_singletons(found, up_to_date=True)
+
+
+def ensure(
+    name: Singleton,
+    kind: Annotated[str, typer.Argument(help="Its class, as a node exports it.", metavar="CLASS")],
+    role: Annotated[
+        list[str] | None, typer.Option(help="A role that its node must have; repeatable.", metavar="NAME")
+    ] = None,
+    zone: Annotated[
+        list[str] | None, typer.Option(help="A zone where it may run; repeatable.", metavar="NAME")
+    ] = None,
+    tag: Annotated[
+        list[str] | None, typer.Option(help="A tag that its node must have; repeatable.", metavar="KEY=VALUE")
+    ] = None,
+    apart: Annotated[
+        str | None, typer.Option(help="Keep it away from other singletons of this group.", metavar="GROUP")
+    ] = None,
+    at: At = None,
+    cookie_file: CookieFile = None,
+    json: Json = False,
+) -> None:
+    """Have a singleton run from now on. If it exists, the options replace its conditions."""
+    if not name:
+        raise typer.BadParameter("the name is empty", param_hint="NAME")
+    args = [name, kind, split(role), split(zone), tags_of(tag), apart]
+    why = connect.ask(at, "ensure", args, cookie_file=cookie_file, timeout_s=ANSWER_S)
+    then = f", but no node can take it now: {why}" if why else "; `quorate singletons` shows where it runs"
+    _say(json, {"name": name, "no_node": why}, f"{name} exists{then}")
 
 
 def move(
@@ -37,6 +79,11 @@ def move(
             if to
             else f"{name} is no longer pinned, and runs where the cluster places it"
         )
+
+
+def unpin(name: Singleton, at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:
+    """Let the cluster choose the node of a singleton again, after `quorate move`."""
+    move(name, None, unpin=True, at=at, cookie_file=cookie_file, json=json)
 
 
 def pause(name: Singleton, at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:

@@ -18,7 +18,7 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import ProcessNode, sleep, timeout
-from quorate.registry.errors import NameTaken, SingletonConflict, SingletonError
+from quorate.registry.errors import NameTaken, NotASingleton, SingletonConflict, SingletonError
 from quorate.registry.names.registration import decode_entry, term_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
@@ -28,6 +28,7 @@ from quorate.registry.records.keys import (
     HISTORIES,
     IN_USE,
     JOBS,
+    MEMBERS,
     NAMES,
     OWNERS,
     WANTS,
@@ -35,6 +36,7 @@ from quorate.registry.records.keys import (
     decode_name,
     encode_name,
 )
+from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
 
 log = logging.getLogger("quorate.registry")
@@ -64,13 +66,16 @@ class Wants:
         self._clock = node.runtime.clock
 
     async def add(
-        self, key: bytes, term: object, kind: type, settings: Mapping[str, Any], timeout_s: float | None
+        self, key: bytes, term: object, kind: type | str, settings: Mapping[str, Any], timeout_s: float | None
     ) -> None:
         """Have the singleton `term` run from now on. If it was removed before, wait until nothing is left of it.
 
-        `settings` are fields of its spec; the others stay as they are. Raises `SingletonConflict` and `NameTaken`.
+        `kind` is its class, or the name under which that is exported. `settings` are fields of its spec; the others stay as they
+        are. Raises `SingletonConflict` and `NameTaken`.
         """
-        want = SingletonSpec(self._node.exports.known_as(kind), term, **settings)
+        want = SingletonSpec(
+            kind if isinstance(kind, str) else self._node.exports.known_as(kind), term, **settings
+        )
         put = Put(WANTS + key, encode_spec(self._codec, want))
         else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
         until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
@@ -107,12 +112,27 @@ class Wants:
                 free, first = created_at(NAMES + key, owner.fence), Delete(NAMES + key)
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
+            if isinstance(kind, str):
+                raise SingletonConflict(
+                    f"the singleton {term!r} is a {known.kind}, not a {kind}; nothing was changed"
+                )
             raise SingletonConflict(
                 f"the singleton {term!r} is a {known.kind}, not a {want.kind}. If the class was renamed, export it on all nodes "
                 f"with its old name: node.export({kind.__name__}, formerly=[{known.kind!r}])"
             )
         if replace(known, **settings) != known:
             await self._change(term, lambda want: replace(want, **settings), timeout_s)
+
+    async def exported(self, kind: str) -> str:
+        """Return the name under which a running node exports the class `module.Class` or `module:Class`. Raises `NotASingleton`."""
+        members = [decode_member(self._codec, item) for item in await self._store.range(MEMBERS)]
+        kinds = {one for member in members for one in member.exports}
+        for name in (kind, kind.replace(":", ".")):
+            if name in kinds:
+                return name
+        raise NotASingleton(
+            f"no running node exports {kind!r:.200}, so nothing was changed; exported: {', '.join(sorted(kinds)) or 'nothing'}"
+        )
 
     async def remove(self, name: object, timeout_s: float | None) -> None:
         """Remove a singleton, and wait until it has stopped. Raises `SingletonError` if it does not exist or does not stop."""
@@ -152,8 +172,19 @@ class Wants:
         await self._store.txn([absent(WANTS + name), absent(OWNERS + name)], left_by(name))
 
     async def pin(self, name: object, node: str | None, timeout_s: float | None) -> None:
-        """Pin a singleton to a node, or to none. Raises `SingletonError` if it does not exist."""
-        await self._change(name, lambda want: replace(want, pin=node), timeout_s)
+        """Pin a singleton to a node, or to none. Raises `SingletonError` if either does not exist, or the node cannot run it."""
+        item = None if node is None else await self._store.get(member_key(node), timeout_s=timeout_s)
+        if node is not None and item is None:
+            nodes = ", ".join(sorted(self._directory.members))
+            raise SingletonError(f"there is no node {node!r}, so nothing was moved; running nodes: {nodes}")
+
+        def pinned(want: SingletonSpec) -> SingletonSpec:
+            why = None if item is None else decode_member(self._codec, item).why_not(want.kind, want.where)
+            if why is not None:
+                raise SingletonError(f"{node} {why}, so {term_of(name)!r} was not moved")
+            return replace(want, pin=node)
+
+        await self._change(name, pinned, timeout_s)
 
     async def pause(self, name: object, timeout_s: float | None, *, paused: bool) -> None:
         """Pause a singleton, or let it run again. Raises `SingletonError` if it does not exist."""
@@ -191,9 +222,12 @@ class Wants:
                 log.info("cannot start the partition %r yet, will retry: %s", part, error)
                 await sleep(self._clock, RETRY_S)
 
-    def names(self, name: str, kind: type) -> bool:
-        """Whether a class is, or was, exported under that name."""
+    def names(self, name: str, kind: type | str) -> bool:
+        """Whether a class is, or was, exported under that name. If it is given by a name, only a node that exports it knows others."""
         exports = self._node.exports
+        if isinstance(kind, str):
+            found = exports.startable(kind)
+            return name == kind or (found is not None and exports.startable(name) is found)
         return name == exports.known_as(kind) or exports.startable(name) is kind
 
     def is_exported(self, kind: str) -> bool:

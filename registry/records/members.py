@@ -112,6 +112,14 @@ class Member:
         """Whether a singleton of the class exported as `kind`, with these conditions, can run on this node."""
         return self.weight > 0 and kind in self.exports and where.admits(self.labels)
 
+    def why_not(self, kind: str, where: Where) -> str | None:
+        """Why this node does not suit such a singleton, to be put after its name; None if it does."""
+        if self.suits(kind, where):
+            return None
+        if kind not in self.exports:
+            return f"does not export {kind}"
+        return f"does not meet {where}" if self.weight > 0 else "has the weight 0"
+
     def takes(self, kind: str, where: Where = ANYWHERE) -> bool:
         """Whether such a singleton may be placed on this node now."""
         return not self.draining and not self.cordoned and self.suits(kind, where)

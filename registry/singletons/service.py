@@ -13,8 +13,10 @@ This shell connects the parts: `directory` (what the store says), `controller` (
 
 import asyncio
 import logging
+from bisect import bisect_right
 from dataclasses import replace
 from heapq import nsmallest
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from quorate.consensus import (
@@ -31,6 +33,7 @@ from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
+    WANTS,
     PartitionName,
     decode_name,
     encode_name,
@@ -45,7 +48,6 @@ from quorate.registry.records.members import (
     Labels,
     Member,
     Where,
-    member_key,
 )
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
@@ -67,6 +69,7 @@ log = logging.getLogger("quorate.registry")
 S = TypeVar("S", bound=Singleton[Any])
 TICK_S = 0.5
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
+PAGE = 250  # singletons that `page` describes: a few milliseconds
 STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
 RETRY_S = 0.2
 
@@ -203,6 +206,18 @@ class Singletons:
             raise ConfigError(f"apart must be a str that the siblings have in common, not {apart!r:.200}")
         return await self._get(name, {"where": where, "apart": apart}, timeout_s)
 
+    async def ensure_exported(self, name: str, kind: str, where: Where, apart: str | None) -> str | None:
+        """`ensure` for the command line, with the name under which any node exports the class.
+
+        Returns why no node can take the singleton now, or None. Raises as `ensure` does.
+        """
+        kind = await self._wants.exported(kind)
+        await self._wants.add(encode_name(name), name, kind, {"where": where, "apart": apart}, None)
+        if any(member.takes(kind, where) for member in self.members()):
+            return None
+        reasons = [(one.node, one.why_not(kind, where)) for one in self.members() if kind in one.exports]
+        return "; ".join(f"{node} {why or 'takes no singletons now'}" for node, why in reasons[:3]) or None
+
     async def _get(self, name: Name[S], settings: dict[str, Any], timeout_s: float | None) -> Ref[S]:
         if not isinstance(name, Name):
             raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
@@ -250,11 +265,9 @@ class Singletons:
         """Move a singleton to a node, and keep it there while that is alive. None: let the cluster choose again.
 
         Returns when the store has the request, not when the singleton has moved. Raises `SingletonError` if
-        there is no such singleton, or if the node is not running; `NoQuorum`, `OutcomeUnknown`.
+        there is no such singleton, or if the node is not running, does not export its class, does not meet its
+        conditions or has the weight 0; `NoQuorum`, `OutcomeUnknown`.
         """
-        if node is not None and await self._store.get(member_key(node), timeout_s=timeout_s) is None:
-            nodes = ", ".join(one.node for one in self.members())
-            raise SingletonError(f"there is no node {node!r}, so nothing was moved; running nodes: {nodes}")
         await self._wants.pin(name, node, timeout_s)
 
     async def pause(self, name: object, *, timeout_s: float | None = None) -> None:
@@ -298,6 +311,16 @@ class Singletons:
         This blocks the event loop for some 5 ms per thousand singletons.
         """
         return self._statuses(limit, encode_prefix(prefix), partitions=False)
+
+    async def page(self, prefix: str = "", after: bytes = b"") -> tuple[list[SingletonStatus], bytes]:
+        """Return a part of `status(prefix=prefix)`, and `after` for the next part (b"": there is none). Raises `NoQuorum`."""
+        items, wants = await self._store.range(WANTS + encode_prefix(prefix)), self._directory.wants
+        first = bisect_right(items, WANTS + after, key=attrgetter("key"))
+        names = [item.key.removeprefix(WANTS) for item in items[first : first + PAGE]]
+        found = [
+            self._status(name, wants[name]) for name in names if name in wants and not is_partition(name)
+        ]
+        return found, names[-1] if first + PAGE < len(items) else b""
 
     def partitions(self) -> list[SingletonStatus]:
         """The partitions that the entities live in, as `status` describes singletons."""

@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate import CallTimeout, ConfigError, Name, Ref, Singleton, Where
+from quorate import CallTimeout, ConfigError, Name, Ref, Singleton, SingletonError, Where
 from quorate.jepsen_like import Simulation, simulate
 
 
@@ -172,5 +172,19 @@ def test_clients_that_come_and_go_do_not_keep_a_new_node_empty() -> None:
                 await start(sim, n3={"weight": 0})
                 await sim.stop("n3")
             assert sim.node("n2").singletons.running() == 3
+
+    simulate(main)
+
+
+def test_a_move_to_a_node_that_cannot_run_the_singleton_is_refused() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            await start(sim, n1={"zone": "a"}, n2={"zone": "b"}, n3={"zone": "a", "weight": 0})
+            singletons = sim.node("n1").singletons
+            await singletons.ensure(X, where=Where(zones=["a"]))
+            for node, why in (("n2", r"does not meet Where\(zones=\['a'\]\)"), ("n3", "has the weight 0")):
+                with pytest.raises(SingletonError, match=f"{why}, so 'x' was not moved"):
+                    await singletons.move(X, sim.full(node))
+            assert singletons.status()[0].pin is None
 
     simulate(main)
