@@ -302,3 +302,15 @@ def test_many_singletons_are_looked_at_a_slice_at_a_time() -> None:
     for number in range(3 * SLICE):
         world.change(b"%d" % number, wanted(b"%d" % number))
     assert len(world.planner.next(world.now)) == SLICE
+
+
+def test_one_more_singleton_has_the_planner_look_at_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, looked_at = running(100, "abc"), set[bytes]()
+
+    def look(name: bytes) -> PlacementInput | None:
+        looked_at.add(name)
+        return world.singletons.get(name)
+
+    monkeypatch.setattr(world.planner, "_look", look)
+    world.change(b"new", wanted(b"new"))
+    assert world.finish() == 1 and looked_at == {b"new"}

@@ -55,6 +55,12 @@ def stored(value: bytes, key: bytes = b"n/sx") -> KeyValue:
             ),
             singleton_records.decode_history,
         ),
+        (
+            singleton_records.encode_failure(
+                CODEC, singleton_records.StartFailure("a@h:1", "why", 7, 5.0, 3, 60.0, (Pid("a@h:1", 1, 2),))
+            ),
+            singleton_records.decode_failure,
+        ),
     ],
 )
 def test_a_record_with_a_field_more_reads_as_one_without(value: bytes, decode: Callable[..., Any]) -> None:
