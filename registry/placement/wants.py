@@ -36,12 +36,13 @@ from quorate.registry.records.keys import (
     decode_name,
     encode_name,
 )
-from quorate.registry.records.members import decode_member, member_key
+from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
 
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
+EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
 LOOK_S = 0.05  # how often to look whether a removed singleton has stopped
 STOPPING_S = (
     70.0  # for a singleton that was removed: its jobs may take 30 s, and then the message in progress as long
@@ -173,18 +174,26 @@ class Wants:
 
     async def pin(self, name: object, node: str | None, timeout_s: float | None) -> None:
         """Pin a singleton to a node, or to none. Raises `SingletonError` if either does not exist, or the node cannot run it."""
-        item = None if node is None else await self._store.get(member_key(node), timeout_s=timeout_s)
-        if node is not None and item is None:
-            nodes = ", ".join(sorted(self._directory.members))
-            raise SingletonError(f"there is no node {node!r}, so nothing was moved; running nodes: {nodes}")
+        member = None if node is None else await self._member(node, timeout_s)
+        known = self._directory.wants.get(encode_name(term_of(name)))
+        if member is not None and known is not None and known.kind not in member.exports:
+            await sleep(self._clock, EXPORTED_S)
+            member = await self._member(member.node, timeout_s)
 
         def pinned(want: SingletonSpec) -> SingletonSpec:
-            why = None if item is None else decode_member(self._codec, item).why_not(want.kind, want.where)
+            why = None if member is None else member.why_not(want.kind, want.where)
             if why is not None:
                 raise SingletonError(f"{node} {why}, so {term_of(name)!r} was not moved")
             return replace(want, pin=node)
 
         await self._change(name, pinned, timeout_s)
+
+    async def _member(self, node: str, timeout_s: float | None) -> Member:
+        item = await self._store.get(member_key(node), timeout_s=timeout_s)
+        if item is None:
+            nodes = ", ".join(sorted(self._directory.members))
+            raise SingletonError(f"there is no node {node!r}, so nothing was moved; running nodes: {nodes}")
+        return decode_member(self._codec, item)
 
     async def pause(self, name: object, timeout_s: float | None, *, paused: bool) -> None:
         """Pause a singleton, or let it run again. Raises `SingletonError` if it does not exist."""

@@ -50,7 +50,9 @@ async def two_nodes(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Async
     a, b = [f"{letter}@127.0.0.1:{await free_port()}" for letter in "ab"]
     async with (
         Node(a, cookie=COOKIE, preset="local", voters=[a], data_dir=tmp_path) as asked,
-        Node(b, cookie=COOKIE, preset="local", cluster=[a], exports=[Gateway, Other], roles=["edge"], zone="eu") as edge,
+        Node(
+            b, cookie=COOKIE, preset="local", cluster=[a], exports=[Gateway, Other], roles=["edge"], zone="eu"
+        ) as edge,
     ):
         await edge.ready(timeout_s=30)
         await (await edge.singleton(Name(Gateway, "first"))).call(Gateway.node)

@@ -229,6 +229,20 @@ class Cluster:
             await store.close()
 
 
+class Timeless(Singletons):
+    """`move` need not wait for the clock if its target has only just exported a class."""
+
+    others: Mapping[str, Singletons]
+
+    async def move(self, name: object, node: str | None, *, timeout_s: float | None = None) -> None:
+        target = self.others.get(node[0]) if node else None
+        known = self._directory.members.get(node or "")
+        if target is not None and known is not None and known.exports != target._host.kinds():
+            target._record.write()
+            await turns()
+        await super().move(name, node, timeout_s=timeout_s)
+
+
 class Singles(Cluster):
     """A cluster with singletons on each node. `here` and `there` of the tests are letters."""
 
@@ -243,7 +257,7 @@ class Singles(Cluster):
         """`apart`: each node has its own exports."""
         super().__init__(names)
         self.apart = apart
-        self.singletons: dict[str, Singletons] = {}
+        self.singletons: dict[str, Timeless] = {}
         self.disks = disks or {}
         self.config = config
 
@@ -251,9 +265,10 @@ class Singles(Cluster):
         if self.apart:
             self.exports = Exports()
         node = await super().open(letter)
-        self.singletons[letter] = Singletons(
+        self.singletons[letter] = Timeless(
             node, self.stores[letter], disk=self.disks.get(letter), config=self.config
         )
+        self.singletons[letter].others = self.singletons
         node.exports.export(Ledger)
         await self.singletons[letter].start()
         return node

@@ -188,3 +188,18 @@ def test_a_move_to_a_node_that_cannot_run_the_singleton_is_refused() -> None:
             assert singletons.status()[0].pin is None
 
     simulate(main)
+
+
+def test_a_singleton_can_move_to_a_node_that_has_just_exported_its_class() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3) as sim:
+            await sim.run_for(3)
+            sim.node("n1").export(Tally)
+            ref = await sim.node("n1").singleton(X)
+            await ref.call(Tally.add)
+            sim.node("n2").export(Tally)
+            await sim.node("n1").singletons.move(X, sim.full("n2"))
+            await sim.run_for(1)
+            assert await places(sim, [ref]) == ["n2"]
+
+    simulate(main)

@@ -9,6 +9,7 @@ import pytest
 
 from quorate import DoesNotStart, Name, Ref, Singleton
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.placement.choice import Choice
 from quorate.registry.records import directory
 from quorate.registry.records.keys import PartitionName, encode_name
 from quorate.registry.records.singleton_records import StartFailure
@@ -138,3 +139,22 @@ def test_a_partition_never_counts_as_failed() -> None:
             assert not known.has_failed(encode_name(part), failure)
 
     run(main())
+
+
+def test_a_node_that_starts_ends_the_rest_even_if_the_singleton_stays_assigned(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with failed() as (sim, _):
+            await sim.run_for(6)
+            known, name = sim.node("n1").singletons._directory, encode_name("x")
+            busy = known.failures[name].node, known.places[name][0]
+            other = next(short for short in sim.names if sim.full(short) not in busy)
+            monkeypatch.setattr(Choice, "goal", lambda self, wanted, rebalance: wanted.assigned)
+            await sim.stop(other)
+            assert Orders.tries == []
+            sim.restart(other)
+            await sim.run_for(5)
+            assert Orders.tries
+
+    simulate(main)
