@@ -17,6 +17,7 @@ import heapq
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 from quorate.consensus import Put, StoreError, unchanged
 from quorate.core import DecodeError, NoProcess, Pid, Request, timeout
@@ -135,6 +136,7 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
     """
     host, clock = runner.host, runner.host.clock
     answer: asyncio.Future[ParkedStateOffer | None] = asyncio.get_running_loop().create_future()
+    no_link: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     instance.asked[missing.fence] = answer
     began, wait_s = clock.monotonic(), RETRY_S
     limit = began + host.config.ask_s
@@ -146,13 +148,17 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
         reachable = there is not None and host.transport.reachable(there)
         if there is not None and reachable:
             runner.send(there, ParkedStateRequest(host.pid, missing.fence))
-            # The link may still have to be made. If that takes long, the node is dead.
-            reachable = host.transport.linked(there) or clock.monotonic() < began + LINK_S
+            if not host.transport.linked(there):  # if making the link fails or takes long, the node is dead
+                instance.dialling = there, no_link
+                reachable = not no_link.done() and clock.monotonic() < began + LINK_S
         if not reachable and member is None and not await host.has_session(missing.node):
             return None
         try:
             async with timeout(clock, min(wait_s, left_s)):
-                return await asyncio.shield(answer)
+                awaited: list[asyncio.Future[Any]] = [answer] if no_link.done() else [answer, no_link]
+                await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+            if answer.done():
+                return answer.result()
         except TimeoutError:
             wait_s = min(MAX_WAIT_S, wait_s * 2)  # its node may be busy with thousands of such requests
     if runner.gate(instance)():
@@ -164,6 +170,14 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
             missing.fence,
         )
     raise TimeoutError
+
+
+def host_down(runner: RunnerBase, host: Pid) -> None:
+    """There is no link to this host. If a request waits for one, it need not wait any longer."""
+    if runner.instance is not None and runner.instance.dialling is not None:
+        dialled, no_link = runner.instance.dialling
+        if dialled == host and not no_link.done():
+            no_link.set_result(None)
 
 
 def answered(runner: RunnerBase, fence: int, offer: ParkedStateOffer | None) -> None:

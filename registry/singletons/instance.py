@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 
 from quorate.consensus import KeyValue
+from quorate.core import Pid
 from quorate.registry.entities.held_process import HeldProcess
 from quorate.registry.entities.reminders import Reminders
 from quorate.registry.records.parking import ParkedState
@@ -26,6 +27,7 @@ class Instance(HeldProcess):
         "began",
         "begun",
         "checkpoint",
+        "dialling",
         "dropped",
         "encoded",
         "fence",
@@ -73,6 +75,8 @@ class Instance(HeldProcess):
         self.saving: bytes | None = None
         # Before it starts: pending requests for earlier states, by fence.
         self.asked: dict[int, asyncio.Future[ParkedStateOffer | None]] = {}
+        # While such a request waits for a link: its host, and a future that is done if the link cannot be made.
+        self.dialling: tuple[Pid, asyncio.Future[None]] | None = None
         self.holds: dict[int, None] = {}  # fences of earlier ownerships whose states it contains
         # What this owner has in common with a later one that also has them, until the store certainly knows that this one does.
         self.shared: bytes | None = None

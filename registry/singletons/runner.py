@@ -96,6 +96,7 @@ class SingletonRunner(RunnerBase):
     def host_down(self, host: Pid) -> None:
         if self.routers:
             self.routers.pop(host, None)
+        earlier_states.host_down(self, host)
         if effects := self.delivery.host_down(host):
             self.perform(effects)
         machine = self.machine
