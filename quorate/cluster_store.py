@@ -255,7 +255,7 @@ async def open_store(
             config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, REPLICATED[engine]),
         )
     elif setup.joins:
-        store = MemberStore(
+        store = member = MemberStore(
             name=node.name,
             creation=node.creation,
             clock=runtime.clock,
@@ -268,6 +268,7 @@ async def open_store(
         store.session.subscribe(
             lambda session, opened: _warn_of_lost_vote(node.name, store) if opened else None
         )
+        node.on_nodes(lambda event: None if isinstance(event, NodeLost) else member.peer_up(event.node))
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
     for channel in StoreChannel:

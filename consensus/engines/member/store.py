@@ -247,6 +247,11 @@ class MemberStore(StoreClient):
 
     # The replica that this node is connected to
 
+    def peer_up(self, peer: str) -> None:
+        """There is a link to this node now. If it replaces a lost replica, ask it without waiting for the next tick."""
+        if peer == self._source and self._cluster and not self._greeted:
+            self._follow(greet=True)
+
     def peer_down(self, peer: str) -> None:
         super().peer_down(peer)
         if peer == self._source:
