@@ -28,6 +28,7 @@ from quorate.consensus import (
     Watch,
     open_data_dir,
 )
+from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.core import (
     Application,
@@ -73,6 +74,7 @@ from .members import Member, Members, checked_labels, warn_of_loopback
 from .operations import Operations
 from .outage import Outage, cookie_refused, until_available, what_is_missing
 from .presets import Preset, times_of
+from .watchdog.keeper import WatchdogKeeper, require_watchable
 
 log = logging.getLogger("quorate.node")
 
@@ -125,6 +127,8 @@ class Node(ProcessNode):
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
+    * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
+      when its session has expired (`docs/production.md`).
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
@@ -163,6 +167,7 @@ class Node(ProcessNode):
         preset: Preset | str = Preset.LAN,
         timing: Timing | None = None,
         links: LinkConfig | None = None,
+        watchdog: bool = False,
         processes: ProcessConfig | None = None,
         snapshot_after_bytes: int = SNAPSHOT_AFTER_BYTES,
         tune_gc: bool = True,
@@ -193,6 +198,10 @@ class Node(ProcessNode):
             times = times_of(Preset(preset))
         except ValueError:
             raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
+        if watchdog:
+            require_watchable(self._setup, runtime)
+        self._watched = watchdog
+        self._watchdog: WatchdogKeeper | None = None
         self._own_disk: RealDisk | None = None
         self._tune_gc = tune_gc and runtime is None
         self._gc_tuned = False
@@ -413,6 +422,8 @@ class Node(ProcessNode):
             self, self._layer, self._data_dir, self._setup, self._timing, self._snapshot_after_bytes
         )
         self._store.subscribe_failure(self._has_failed)
+        if self._watched and isinstance(self._store, StoreClient):
+            self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, runtime.clock)
         if self._weight:
             warn_of_loopback(self.name, self._setup.contacts)
         # The links log their problems themselves.
@@ -469,6 +480,8 @@ class Node(ProcessNode):
             await self._registry.close()
         if self._store is not None:
             await self._store.close()
+        if self._watchdog is not None:
+            await self._watchdog.close()
         await self._close_links()
         if self._data_dir is not None:
             self._data_dir.close()

@@ -58,6 +58,7 @@ class Operations:
         node.admin.add("change_singleton", self._change_singleton)
         node.admin.add("cordon", self._cordon)
         node.admin.add("drain", self._drain)
+        node.admin.add("died", self._died)
         node.admin.add("health", self._health)
         node.admin.add("members", self._members)
         node.admin.add("change_voters", self._change_voters)
@@ -72,6 +73,14 @@ class Operations:
 
     async def _health(self, _: Any) -> object:
         return asdict(self._parts.health())
+
+    async def _died(self, args: Any) -> object:
+        """Accept the testimony of another node's watchdog."""
+        cluster_id, holder, session = args
+        if not isinstance(self._parts.store, RaftStore):
+            raise ConfigError(f"{self._node.name} has no log, so it cannot close the session of another node")
+        await self._parts.store.close_session_of_dead(cluster_id, holder, session)
+        return None
 
     async def _take_backup(self) -> bytes:
         if not isinstance(self._parts.store, RaftStore):

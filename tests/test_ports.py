@@ -13,6 +13,7 @@ REAL_RUNTIME = {
     "core/runtime/systemd.py",
     "core/runtime/fork_guard.py",
     "core/runtime/loop_monitor.py",
+    "core/runtime/watchdog_process.py",
     # These ask the outside world for peers. A simulated node is told them.
     "core/discovery/file.py",
     "core/discovery/kubernetes.py",

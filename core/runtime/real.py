@@ -1,7 +1,7 @@
 """The real clock, randomness and network, and access to the few files outside a data directory.
 
-Only this module, `real_disk.py`, `fork_guard.py` and `loop_monitor.py` access the machine. A simulation cannot replay
-them from a seed, so they contain no decisions of the library.
+Only this module, `real_disk.py`, `fork_guard.py`, `loop_monitor.py` and `watchdog_process.py` access the machine. A
+simulation cannot replay them from a seed, so they contain no decisions of the library.
 """
 
 import asyncio

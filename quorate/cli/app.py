@@ -164,6 +164,13 @@ def node(
             help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
         ),
     ] = None,
+    watchdog: Annotated[
+        bool,
+        typer.Option(
+            "--watchdog",
+            help="Start a second process that reports a crash, so that singletons move immediately.",
+        ),
+    ] = False,
     metrics: Annotated[
         str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
     ] = None,
@@ -201,6 +208,7 @@ def node(
         tags=tags_of(tag),
         metrics=metrics,
         listen_host=listen_host,
+        watchdog=watchdog,
         drain_s=drain_s,
         json=json,
     )

@@ -56,6 +56,7 @@ class NodeOptions:
     metrics: str | None = None
     tags: dict[str, str] = field(default_factory=dict)
     listen_host: str | None = None
+    watchdog: bool = False
     drain_s: float = DRAIN_S
     json: bool = False
 
@@ -122,6 +123,7 @@ async def serve(options: NodeOptions) -> int:
         tags=options.tags,
         listen_host=options.listen_host,
         preset=options.preset,
+        watchdog=options.watchdog,
     )
     orders = Orders()
     with orders.from_signals():

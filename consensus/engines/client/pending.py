@@ -63,6 +63,10 @@ class PendingWrites:
         """How many writes are pending."""
         return len(self._by_id)
 
+    def __contains__(self, command: bytes) -> bool:
+        """Whether this command is pending."""
+        return command in self._by_command
+
     def add(self, command: bytes, deadline: float, now: float) -> Write:
         """Send `command`, repeatedly if necessary, until it is applied or late. Commands must be unique."""
         assert command not in self._by_command, "the command is already pending"

@@ -14,10 +14,10 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
-from quorate.consensus.errors import OutcomeUnknown, StoreError, StoreStopped, cause_of
+from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
-from quorate.consensus.state.commands import Command, Request, Txn
+from quorate.consensus.state.commands import CloseSession, Command, Request, Txn
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.consensus.store import (
     NO_SESSION,
@@ -36,7 +36,7 @@ from quorate.consensus.store import (
 )
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.consensus.watches import Freshness, Subscribers, Watches, differences
-from quorate.core import Clock, Entropy, Timer
+from quorate.core import Clock, ConfigError, Entropy, Timer
 
 from . import protocol
 from .admission import Admission
@@ -240,6 +240,43 @@ class StoreClient(ABC):
         self._failure_subscribers.clear()
         self._keeper.session.unsubscribe_all()
         self._end(StoreStopped("the store was abandoned"))
+
+    # For watchdogs
+
+    @property
+    def cluster_id(self) -> bytes:
+        """The id of the cluster; b"" while it is not known."""
+        return self._cluster_id()
+
+    @property
+    def timing(self) -> Timing:
+        return self._timing
+
+    async def close_session_of_dead(self, cluster_id: bytes, holder: str, session: int) -> None:
+        """End the session of another node, whose operating system has reported its death (`sessions.py`, point 8).
+
+        Returns when that session does not exist. Raises `ConfigError` if it is not what the caller says, and as `txn`.
+        """
+        self.check_running()
+        if not cluster_id or cluster_id != self._cluster_id():
+            raise ConfigError(f"{holder} belongs to another cluster than {self._name}; nothing happened")
+        if self._machine.session(session) is None:
+            await self._barrier(None)  # its opening may not be applied here yet
+        info = self._machine.session(session)
+        if info is None:
+            return
+        if info.holder != holder or holder == self._name:
+            raise ConfigError(f"{self._name} cannot close session {session} for {holder}; nothing happened")
+        command = commands.encode(CloseSession(session))
+        if command in self._writes:
+            raise Overloaded(f"session {session} is being closed already; retry later")
+        log.warning(
+            "%s has died, as its watchdog reports. The names registered there are released, and the singletons start on "
+            "other nodes (session: %d)",
+            holder,
+            session,
+        )
+        await self.write(command, self._deadline(None))
 
     # The log
 

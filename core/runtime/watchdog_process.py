@@ -1,0 +1,125 @@
+"""A child process that learns from the kernel that its parent has died. Both sides are here.
+
+The parent writes lines into a pipe. The end of that pipe only wakes the child: a process that lives can close it too, and so
+does `exec`. The proof is that the child has another parent, which happens only after the last thread of the old one has
+exited. A process that is stopped, slow or cut off keeps its children.
+"""
+
+import asyncio
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from math import ceil
+
+from .fork_guard import FORK_GUARD
+
+LOOK_S = 1.0  # between looks at the parent, in case that another process holds the pipe open
+EXIT_S = 5.0  # for the parent to exit after the pipe has ended
+# All else is left out, because it may contain secrets.
+_ENVIRONMENT = (
+    "PYTHONHOME",
+    "PYTHONDONTWRITEBYTECODE",
+    "PYTHONPYCACHEPREFIX",
+    "LD_LIBRARY_PATH",
+    "DYLD_LIBRARY_PATH",
+    "LOCALDOMAIN",
+    "RES_OPTIONS",
+)
+# The imports take a while, so the child first notes its parent, and ignores the signals that are meant for a whole service.
+_PROGRAM = (
+    "import os, signal; parent = os.getppid(); "
+    "[signal.signal(one, signal.SIG_IGN) for one in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)]; "
+    "import {module}; {module}.{function}(parent)"
+)
+
+
+def can_be_watched() -> bool:
+    """Whether orphans get another parent on this system, and there is an interpreter to start."""
+    return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
+
+
+class WatchdogProcess:
+    """The parent's side. The child runs `main(parent)`, which calls `last_line_of`. `label` is for `ps`.
+
+    The child is in a session of its own, so signals to the parent's process group do not reach it. Raises `OSError`.
+    """
+
+    def __init__(self, main: Callable[[int], object], label: str) -> None:
+        program = _PROGRAM.format(module=main.__module__, function=main.__name__)
+        environment = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
+        environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
+        # The end for reading stays open here too, so that a write never raises SIGPIPE.
+        self._reading, self._writing = os.pipe()
+        try:
+            FORK_GUARD.add(self._writing)
+            os.set_blocking(self._writing, False)
+            self._child = subprocess.Popen(
+                [sys.executable, "-P", "-c", program, label, str(os.getpid())],
+                stdin=self._reading,
+                stdout=subprocess.DEVNULL,
+                env=environment,
+                start_new_session=True,
+            )
+        except BaseException:
+            self._close_pipe()
+            raise
+
+    def exit_code(self) -> int | None:
+        """None while the child runs."""
+        return self._child.poll()
+
+    def tell(self, line: bytes) -> bool:
+        """Send a line, without its line break. Returns False if the pipe is full."""
+        try:
+            return os.write(self._writing, line + b"\n") > len(line)
+        except OSError:
+            return False
+
+    def end(self) -> None:
+        """Kill the child, unless it has exited. Call this once."""
+        self._child.kill()
+        self._close_pipe()
+
+    async def ended(self) -> None:
+        """Wait until the child has exited."""
+        await asyncio.to_thread(self._child.wait)
+
+    def _close_pipe(self) -> None:
+        os.close(self._reading)
+        os.close(self._writing)
+
+
+def last_line_of(parent: int) -> bytes | None:
+    """The child's side: block until the process that started it is dead, and return the last line that it wrote.
+
+    `parent` is the parent that the child had at first. Returns None if there was no line, or the death cannot be proven.
+    """
+    if parent != int(sys.argv[-1]):
+        return None  # it has died already, or it lives, and a wrapper around the interpreter is the parent
+    last, rest = None, b""
+    while True:
+        if select.select([0], [], [], LOOK_S)[0]:
+            data = os.read(0, 1 << 16)
+            if not data:
+                break
+            *lines, rest = (rest + data).split(b"\n")
+            last = lines[-1] if lines else last
+        elif os.getppid() != parent:
+            break
+    give_up_at = time.monotonic() + EXIT_S
+    while os.getppid() == parent:
+        if time.monotonic() > give_up_at:
+            return None
+        time.sleep(0.001)
+    return last
+
+
+def exit_after(seconds: float) -> None:
+    """Have the kernel end this process, even if it is stuck in a look-up of a host name."""
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+    signal.alarm(ceil(seconds))

@@ -1,0 +1,93 @@
+"""What a watchdog says after the death of its node, and the program of its process."""
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Self
+
+from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.core import QuorateError, Runtime, sleep, timeout
+from quorate.core.admin.client import AdminClient
+from quorate.core.runtime.real import real_runtime
+from quorate.core.runtime.watchdog_process import exit_after, last_line_of
+
+log = logging.getLogger("quorate.node")
+
+RETRY_S = 0.1  # before a voter is asked again
+
+
+@dataclass(frozen=True, slots=True)
+class Testimony:
+    """The node `holder` is dead, so its `session` may be closed. After `limit_s`, that session has probably expired."""
+
+    cluster: bytes
+    holder: str
+    session: int
+    voters: tuple[str, ...]
+    limit_s: float
+    cookie: bytes = field(repr=False)
+
+    @classmethod
+    def of(cls, holder: str, store: StoreClient, cookie: bytes) -> Self | None:
+        """What to say if this node dies now. None if it has no session."""
+        status = store.status()
+        if not status.session:
+            return None
+        voters = tuple(voter for voter in status.voters if voter != holder)
+        return cls(store.cluster_id, holder, status.session, voters, store.timing.busy_ttl_s, cookie)
+
+    def encode(self) -> bytes:
+        """One line."""
+        fields = [self.cluster.hex(), self.holder, self.session, self.voters, self.limit_s, self.cookie.hex()]
+        return json.dumps(fields).encode()
+
+    @classmethod
+    def decode(cls, line: bytes) -> Self:
+        cluster, holder, session, voters, limit_s, cookie = json.loads(line)
+        return cls(bytes.fromhex(cluster), holder, session, tuple(voters), limit_s, bytes.fromhex(cookie))
+
+
+def main(parent: int) -> None:
+    """Wait for the death of the node, and testify."""
+    runtime = real_runtime()
+    line = last_line_of(parent)
+    if line is None:
+        return
+    testimony = Testimony.decode(line)
+    exit_after(testimony.limit_s + 1)
+    if testimony.voters and not asyncio.run(testify(runtime, testimony)):
+        log.warning(
+            "%s has died, but no voter has confirmed the report of its watchdog within %g s. Its singletons move when its "
+            "session has expired",
+            testimony.holder,
+            testimony.limit_s,
+        )
+
+
+async def testify(runtime: Runtime, testimony: Testimony) -> bool:
+    """Tell all voters concurrently, because some may be down. Returns whether one confirmed that the session is closed."""
+    closed = asyncio.Event()
+
+    async def tell(voter: str) -> None:
+        while not closed.is_set():
+            try:
+                async with AdminClient(
+                    runtime, voter, testimony.cookie, timeout_s=testimony.limit_s
+                ) as client:
+                    await client.request("died", [testimony.cluster, testimony.holder, testimony.session])
+                    closed.set()
+            except QuorateError:
+                await sleep(runtime.clock, RETRY_S)
+
+    tasks = [asyncio.create_task(tell(voter)) for voter in testimony.voters]
+    try:
+        with suppress(TimeoutError):
+            async with timeout(runtime.clock, testimony.limit_s):
+                await closed.wait()
+    finally:
+        for task in tasks:
+            task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+    return closed.is_set()
