@@ -60,6 +60,7 @@ sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 
 	  done; \
 	done
 	@$(BIN)/quorate jepsen sim --store pysyncobj --seeds $(SEEDS) --shrink --report build/sim/pysyncobj
+	@$(BIN)/quorate jepsen sim --workload singletons --members 2 --watchdog --seeds $(SEEDS) --shrink --report build/sim/watchdog
 	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
 	@$(BIN)/python -m tests.consensus.raft.sweep
 	@$(BIN)/python -m tests.consensus.engines.raft.chaos --seeds 400

@@ -43,6 +43,7 @@ from .runs.runner import RunSpec, run
 from .runs.shrink import Shrunk, shrink_run
 from .simulation import Hang, NodeDied, NodeIsDown, NotSimulated, Simulation, SimulationError, simulate
 from .simulation.disk import DiskFault, SimDisk
+from .watchdogs import Watchdogs
 from .workloads import WORKLOADS, PlannedOp, RunContext, Workload
 
 __all__ = [
@@ -77,6 +78,7 @@ __all__ = [
     "SimulationError",
     "Tally",
     "Verdict",
+    "Watchdogs",
     "Window",
     "Workload",
     "check_claims",

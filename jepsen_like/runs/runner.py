@@ -35,6 +35,7 @@ from quorate.jepsen_like.nemesis import (
 from quorate.jepsen_like.record import LeaderRecord, RunRecord, Window
 from quorate.jepsen_like.simulation import Hang, Simulation, SimulationError, Stream, simulate
 from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.jepsen_like.watchdogs import Watchdogs
 from quorate.jepsen_like.workloads import WITNESS_S, PlannedOp, RunContext, Workload, carry_out, find_workload
 from quorate.presets import Preset, times_of
 
@@ -51,6 +52,7 @@ LATE_S = 60.0  # after the heal, until the clients must be done
 LEADER_LOOK_S = 0.1
 TURN_LIMIT_S = 0.03  # how long a node may hold its loop, however much data it has: a fifth of the shortest election timeout
 SHOWN_FRAMES = 4  # of an unexpected exception
+LATE_WATCHDOGS = 0.3  # the share of them that may testify when their node runs again
 SNAPSHOTS = (4_000, 64_000, 16 << 20)
 
 Order = Literal["fifo", "seeded"]
@@ -64,7 +66,7 @@ class RunSpec:
     clients work. The last `members` of the nodes keep no log, and the last `spares` of the others have no vote at first.
     Without spares, there are no faults of the group `voter`. `rate` is the number of operations that all clients together
     begin per second. `store` is raft or pysyncobj. PySyncObj cannot replace a voter, so no data directory is lost then.
-    Each `attempt` has other random faults: see `run`.
+    With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults: see `run`.
     """
 
     workload: str = "registry"
@@ -82,6 +84,7 @@ class RunSpec:
     attempt: int = 0
     order: Order | None = None
     snapshot_after_bytes: int | None = None
+    watchdog: bool = False
 
     def __post_init__(self) -> None:
         find_workload(self.workload)
@@ -135,6 +138,8 @@ class RunSpec:
             parts += ["--spares", str(self.spares)]
         if self.store != "raft":
             parts += ["--store", self.store]
+        if self.watchdog:
+            parts += ["--watchdog"]
         if self.rate != RATE:
             parts += ["--rate", f"{self.rate:g}"]
         if self.preset != "lan":
@@ -159,6 +164,7 @@ class RunSpec:
                 "order",
                 "snapshot_after_bytes",
                 "attempt",
+                "watchdog",
             )
         }
         if self.plan is not None:
@@ -284,6 +290,7 @@ async def _main(this: _Run, trace: bool) -> None:
         snapshot_after_bytes=spec.snapshot_after_bytes,
         trace=trace,
     ) as sim:
+        watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
         try:
             await sim.run_for(WARM_UP_S)
             context = this.context = RunContext(sim, spec.seed)
@@ -315,6 +322,8 @@ async def _main(this: _Run, trace: bool) -> None:
                 "events": stats.events,
                 "connections": stats.connections,
             }
+            if watchdogs is not None:
+                this.figures["testimonies"] = watchdogs.closed
             this.longest_turns_s = {name: sim.longest_turn_s(name) for name in sim.names}
             this.trace_hash = sim.trace_hash()
             this.lines = sim.trace.lines

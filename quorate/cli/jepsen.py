@@ -38,6 +38,7 @@ _SPECIFYING = (
     "nodes",
     "members",
     "spares",
+    "watchdog",
     "store",
     "seeds",
     "faults",
@@ -100,6 +101,9 @@ def sim(
             help="How many keep the log, but have no vote at first. Voters then change.", min=0, metavar="N"
         ),
     ] = 0,
+    watchdog: Annotated[
+        bool, typer.Option("--watchdog", help="Give each node a watchdog, which reports that it was killed.")
+    ] = False,
     store: Annotated[
         str, typer.Option(help="What keeps the log: raft or pysyncobj.", metavar="ENGINE")
     ] = "raft",
@@ -194,6 +198,7 @@ def sim(
             preset,
             members=members,
             spares=spares,
+            watchdog=watchdog,
             store=store,
         )
     options = SimOptions(
