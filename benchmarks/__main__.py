@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from . import actors, cluster, hashing, linear, members, pauses, raft_core, simulation, singletons
+from . import actors, cluster, failover, hashing, linear, members, pauses, raft_core, simulation, singletons
 from .table import Row, as_json, show
 
 BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
@@ -17,6 +17,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "pauses": pauses.run,
     "registry": cluster.registry,
     "failover": cluster.failover,
+    "watchdog": failover.run,
     "singletons": singletons.run,
     "simulation": simulation.run_all,
     "linear": linear.run,
