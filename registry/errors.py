@@ -82,7 +82,7 @@ class StateUnavailable(SingletonError):
 
 
 class StaleFence(SingletonError):
-    """The state store has refused a write, because it has seen a higher fence. Nothing was stored."""
+    """The state store has refused a write, because it has a higher fence, or has lost its data. Nothing was stored."""
 
 
 class SingletonConflict(SingletonError):

@@ -166,8 +166,10 @@ class Activation(HeldProcess):
         """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
         assert self.server is not None
         await self._checkpoints.save(self.key, self.saved, None)
-        await self.server._quorate_erase()
-        await self._around.reminders.cancel(self.key, None)
+        # Both go on if the process exits meanwhile.
+        for pending in (self.server._quorate_erase(), self._around.reminders.cancel(self.key, None)):
+            if pending is not None:
+                await pending.result()
 
     def states(self, fence: int) -> Owned:
         return self._around.owned

@@ -15,9 +15,11 @@ from types import CoroutineType
 from typing import Any
 
 from quorate.core import CallerError, CallRejected, Exit, call_method
+from quorate.registry.errors import ClaimLost
+from quorate.registry.states.owned import Pending
 
 from .singleton import Singleton
-from .stored_state import StoredState
+from .stored_state import MESSAGE, Message, StoredState
 from .versions import Versioned, require_readable
 
 
@@ -43,7 +45,7 @@ class Durable(Singleton[Any]):
 
     async def retire(self) -> None:
         await super().retire()
-        self.state._close()
+        self.state._retired = ClaimLost(self.name, self.fence)
 
     async def _quorate_take_over(self, state: object) -> None:
         keeper, kernel, pid = self._quorate_host(), self._quorate_cell.kernel, self.pid
@@ -61,15 +63,18 @@ class Durable(Singleton[Any]):
             await self._quorate_upgrade(stored)
             await super(Durable, self)._quorate_take_over(state)
 
-        await _saved(stored, begin(), (), alone=True)
+        await _saved(stored, begin())
 
     async def _quorate_upgrade(self, stored: StoredState) -> None:
         version = stored._version()
         require_readable(type(self), version or 0)
         if version is not None and version < self.state_version and hasattr(self, "upgrade"):
             upgrading = self.upgrade(Versioned(stored, version))  # pyright: ignore[reportAttributeAccessIssue]  # see `state_version`
-            if isawaitable(upgrading):
-                await upgrading
+            result = await upgrading if isawaitable(upgrading) else upgrading
+            if result is not None and result is not stored:
+                raise TypeError(
+                    f"{type(self).__qualname__}.upgrade must change old.state, not return a new one"
+                )
         if self.state_version > (version or 0):
             stored._set_version(self.state_version, now=version is not None)
 
@@ -77,16 +82,21 @@ class Durable(Singleton[Any]):
         state, stored = await super()._quorate_hand_over(), self.state
         stored._close()
         if stored._owned.lasts() and stored._failure is None:  # otherwise no caller was told of these changes
-            await stored.save()
+            await stored._saved()
+        if (
+            self.state_version and not self._quorate_host().key
+        ):  # so that a node with a lower one refuses the move
+            return Versioned(state, self.state_version)
         return state
 
-    async def _quorate_erase(self) -> None:
-        await self.state._erase()
+    def _quorate_erase(self) -> Pending[None]:
+        self.state._retired = ClaimLost(self.name, self.fence)
+        return self.state._owned.erase(self._quorate_host().key)
 
 
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
-    told, alone = getattr(method, "_quorate_raises", ()), not getattr(method, "_quorate_reentrant", False)
+    told = getattr(method, "_quorate_raises", ())
 
     async def run(server: Durable, args: Any, kwargs: Any) -> Any:
         result = call_method(method, server, args, kwargs)
@@ -94,25 +104,24 @@ def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
-        return await _saved(server.state, run(server, args, kwargs), told, alone=alone)
+        return await _saved(server.state, run(server, args, kwargs), told)
 
     return saving
 
 
-async def _saved(
-    state: StoredState, work: Awaitable[Any], told: tuple[type[Exception], ...], *, alone: bool
-) -> Any:
+async def _saved(state: StoredState, work: Awaitable[Any], told: tuple[type[Exception], ...] = ()) -> Any:
     """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
-    state._messages += alone
+    MESSAGE.set(message := Message())
+    replies = True
     try:
-        result = await work
+        return await work
     except BaseException as error:
-        if isinstance(error, (CallerError, CallRejected, Exit, *told)):
-            await state.save()
-        else:
-            state._abandon()
+        replies = isinstance(error, (CallerError, CallRejected, Exit, *told))
         raise
     finally:
-        state._messages -= alone
-    await state.save()
-    return result
+        state._end(message, completed=replies)
+        try:
+            if replies:
+                await state._saved()
+        except told as error:  # the process cannot go on, because its state is not that of the store
+            raise Exit(error) from error

@@ -25,7 +25,7 @@ WAIT_S = 60.0  # at most, before the wall clock is read again, because it may ha
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most
 REMINDER_BYTES = 16 * 1024  # of its name and its arguments
-LATEST = 2.0**37  # in seconds since 1970; some thousand years from now
+LATEST = 2.0**36  # in seconds since 1970; two thousand years from now
 AT_ONCE = 500  # reminders that are loaded in one turn of the loop
 
 
@@ -78,6 +78,8 @@ def first_time(now: float, after_s: float | None, at: datetime | None, every_s: 
         raise TypeError("a reminder takes after_s or at, not both")
     if not isinstance(at, datetime) or at.tzinfo is None:
         raise ValueError(f"at must be a datetime with a time zone, not {at!r:.100}")
+    if not 0 <= at.timestamp() < LATEST:
+        raise ValueError(f"{at} is too far from now for a reminder")
     return at.timestamp()
 
 
@@ -90,6 +92,11 @@ class Due:
         self.reminders = reminders
         self.reminder = reminder
 
+    @property
+    def current(self) -> bool:
+        """False if the reminder was cancelled or replaced meanwhile."""
+        return self.reminders.is_current(self.reminder)
+
     def reply(self, value: object) -> None:
         self.reminders.delivered(self.reminder, failed=False)
 
@@ -97,9 +104,9 @@ class Due:
         self.reminders.delivered(self.reminder, failed=True)
 
     async def handle(self, call: Callable[[Reminder], Awaitable[bool]]) -> None:
-        """Make the call, unless the reminder was cancelled or replaced meanwhile. It returns False if it could not be made."""
+        """Make the call, if the reminder is current. It returns False if it could not be made."""
         reminders, reminder = self.reminders, self.reminder
-        if reminder.name == KEEP or not reminders.is_current(reminder):
+        if reminder.name == KEEP or not self.current:
             return
         try:
             made = await call(reminder)
@@ -155,15 +162,15 @@ class Reminders:
                 limit_bytes=REMINDER_BYTES,
             )
         await self.load().result()
-        await self._change(reminder.key, lambda: {reminder.name: reminder})
+        await self._change(reminder.key, lambda: {reminder.name: reminder}).result()
 
-    async def cancel(self, key: bytes, name: str | None) -> None:
-        """Cancel one reminder of an entity, or all (None)."""
-        if self._loading is not None:
-            await self._loading.result()
-            await self._change(
-                key, lambda: {one: None for one in self._by_key.get(key, {}) if name in (None, one)}
-            )
+    def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
+        """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any."""
+        if self._loading is None:
+            return None
+        return self._change(
+            key, lambda: {one: None for one in self._by_key.get(key, {}) if name in (None, one)}
+        )
 
     def keeps(self, key: bytes) -> bool:
         """Whether the entity is to be kept running."""
@@ -186,7 +193,7 @@ class Reminders:
         await self._change(
             reminder.key,
             lambda: {reminder.name: following(self._clock.wall())} if self.is_current(reminder) else {},
-        )
+        ).result()
 
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
         self._under_way.pop(reminder, None)
@@ -203,7 +210,7 @@ class Reminders:
             if number % AT_ONCE == 0:
                 await asyncio.sleep(0)
 
-    async def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> None:
+    def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> Pending[None]:
         """Store `changes()`, which is called after all earlier changes were made."""
 
         async def attempt() -> None:
@@ -215,7 +222,7 @@ class Reminders:
             for name, reminder in new.items():
                 self._put(key, name, reminder)
 
-        await self._owned.run(attempt).result()
+        return self._owned.run(attempt)
 
     def _put(self, key: bytes, name: str, reminder: Reminder | None) -> None:
         own = self._by_key.setdefault(key, {})

@@ -58,7 +58,7 @@ from quorate.core import (
 from quorate.registry.errors import NotASingleton
 from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
 from quorate.registry.routing.router import idempotent
-from quorate.registry.states.owned import Owned
+from quorate.registry.states.owned import Owned, Pending
 
 from .reminders import KEEP, Due, Reminder, Reminders, first_time
 from .schedule import Schedule, Work, apart, run_job, schedules_of
@@ -262,9 +262,9 @@ class Singleton(GenServer, Generic[State]):
     async def cancel_reminder(self, name: str | Callable[..., object]) -> None:
         """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`."""
         keeper = self._quorate_host("cancel reminders")
-        await keeper.reminders(self.fence).cancel(
-            keeper.key, name if isinstance(name, str) else method_name(name)
-        )
+        name = name if isinstance(name, str) else method_name(name)
+        if (cancelled := keeper.reminders(self.fence).cancel(keeper.key, name)) is not None:
+            await cancelled.result()
 
     async def list_reminders(self) -> dict[str, datetime]:
         """The next time of each reminder, by name."""
@@ -283,7 +283,7 @@ class Singleton(GenServer, Generic[State]):
             return  # a singleton always runs
         reminders = keeper.reminders(self.fence)
         if not keep:
-            await reminders.cancel(keeper.key, KEEP)
+            await self.cancel_reminder(KEEP)
         elif KEEP not in await reminders.of(keeper.key):
             await reminders.set(Reminder(keeper.key, KEEP, "", b"", 0.0))
 
@@ -303,7 +303,7 @@ class Singleton(GenServer, Generic[State]):
         return self._quorate_keeper
 
     async def _quorate_take_over(self, state: object) -> None:
-        result = self.take_over(upgraded(self, state))
+        result = self.take_over(await upgraded(self, state))
         if isawaitable(result):
             await result
 
@@ -311,8 +311,9 @@ class Singleton(GenServer, Generic[State]):
         result = self.hand_over()
         return marked(self, await result if isawaitable(result) else result)
 
-    async def _quorate_erase(self) -> None:
-        """Delete what an entity has in the state store."""
+    def _quorate_erase(self) -> Pending[None] | None:
+        """Begin to delete what an entity has in the state store."""
+        return None
 
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
@@ -425,7 +426,7 @@ async def _remind(server: Singleton[Any], delivery: Due) -> None:
 
 async def _reconcile(server: Singleton[Any], parked: Parked[Any]) -> None:
     parked = dataclasses.replace(
-        parked, state=upgraded(server, parked.state), base=upgraded(server, parked.base)
+        parked, state=await upgraded(server, parked.state), base=await upgraded(server, parked.base)
     )
     _MERGED.set(parked.fence)
     try:

@@ -6,16 +6,30 @@ returns a copy, and what is in memory is what will be stored.
 
 import asyncio
 from collections.abc import Callable, Iterator, MutableMapping
+from contextvars import ContextVar
 from itertools import islice
 from typing import Any
 
 from quorate.core import Clock, Codec, Timer
+from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.owned import FINAL, Owned, Pending
 
 SAVE_S = 1.0  # after which a change is saved if no reply has needed it
 AT_ONCE = 2000  # parts that are sorted into their tables in one turn of the loop
 VERSION = b"\0version"
+
+
+class Message:
+    """Stands for one message while it is handled."""
+
+    __slots__ = ("over",)
+
+    def __init__(self) -> None:
+        self.over = False
+
+
+MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
 
 
 class Table(MutableMapping[Any, Any]):
@@ -55,6 +69,12 @@ class Table(MutableMapping[Any, Any]):
     def __repr__(self) -> str:
         return f"Table({self._name.decode()!r}, {len(self)} rows)"
 
+    def popitem(self) -> tuple[Any, Any]:
+        if not self:
+            raise KeyError("the table is empty")
+        key = decode_name(next(reversed(self._rows())))
+        return key, self.pop(key)
+
     def clear(self) -> None:
         for key in list(self._rows()):
             self._state._change(b"%s\0%s" % (self._name, key), None)
@@ -69,7 +89,7 @@ class Table(MutableMapping[Any, Any]):
 class StoredState:
     """`Durable.state`. A name that has no value is an empty `Table`, and a `dict` that is assigned becomes one.
 
-    Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, and `RuntimeError` after `hand_over` or `retire`.
+    Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, and `RuntimeError` after `hand_over`.
     """
 
     def __init__(
@@ -89,7 +109,8 @@ class StoredState:
         self._first: dict[bytes, bytes] = {}  # to be saved with the first change
         self._closed = False
         self._timer: Timer | None = None
-        self._messages = 0  # in progress, without reentrant calls
+        self._changing: set[Message] = set()  # messages in progress that have unsaved changes
+        self._retired: ClaimLost | None = None  # nothing is saved any more
 
     def __getitem__(self, name: str) -> Any:
         part = _encoded(name)
@@ -129,8 +150,13 @@ class StoredState:
     async def save(self) -> None:
         """Wait until all changes so far are durable, however long the store is away.
 
-        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved. Raises `ClaimLost`.
+        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved. Raises `ClaimLost`, also after `retire`.
         """
+        await self._saved()
+        if self._retired is not None:
+            raise self._retired
+
+    async def _saved(self) -> None:
         self._write()
         if (saving := self._saving) is not None:
             await saving.result()
@@ -160,18 +186,18 @@ class StoredState:
         if now:
             self._change(VERSION, self._first.pop(VERSION))
 
+    def _end(self, message: Message, *, completed: bool) -> None:
+        """A message is over. If it was not `completed`, its changes must not be saved, so none can be."""
+        message.over = True
+        if message in self._changing:
+            self._changing.remove(message)
+            if not completed:
+                self._abandon()
+
     def _abandon(self) -> None:
-        """A message was not handled to its end. Its changes must not be saved, so none can be."""
-        if self._unsaved:
+        if self._unsaved and self._retired is None:
             self._unsaved = {}
             self._failure = RuntimeError("the state has unsaved changes of a message that was aborted")
-
-    async def _erase(self) -> None:
-        for name in (*self._values, *self._tables):
-            Table(self, name).clear()
-            self._change(name, None)
-        self._close()
-        await self.save()
 
     def _close(self) -> None:
         """Begin to save the last changes, and refuse further ones."""
@@ -201,9 +227,11 @@ class StoredState:
 
     def _change(self, part: bytes, data: bytes | None) -> None:
         if self._closed:
-            raise RuntimeError("the state cannot be changed any more, because it was handed over or deleted")
+            raise RuntimeError("the state cannot be changed any more, because it was handed over")
         if self._set(part, data):
             self._unsaved[part] = data
+            if (message := MESSAGE.get()) is not None and not message.over:
+                self._changing.add(message)
             if data is not None and self._first:
                 self._change(*self._first.popitem())
             if self._timer is None:
@@ -211,7 +239,7 @@ class StoredState:
 
     def _save_unasked(self) -> None:
         self._timer = None
-        if self._messages and self._alive():  # its changes belong together
+        if self._changing and self._alive():  # the changes of a message belong together
             self._timer = self._clock.call_later(SAVE_S, self._save_unasked)
         else:
             self._write()
@@ -223,7 +251,8 @@ class StoredState:
         if not self._alive():  # the next process of an entity may have loaded the state
             self._abandon()
         changes, self._unsaved = self._unsaved, {}
-        if not changes or self._failure is not None:
+        self._changing.clear()
+        if not changes or self._failure is not None or self._retired is not None:
             return
 
         async def attempt() -> None:

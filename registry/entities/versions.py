@@ -1,6 +1,7 @@
 """Versions of a state. A class with a `state_version` stores it with each state, and upgrades states of earlier versions."""
 
 from dataclasses import dataclass
+from inspect import isawaitable
 from typing import Any, Generic, TypeVar
 
 from quorate.core import DecodeError
@@ -35,11 +36,12 @@ def marked(server: Any, state: object) -> object:
     return Versioned(state, version) if version and state is not None else state
 
 
-def upgraded(server: Any, stored: object) -> Any:
+async def upgraded(server: Any, stored: object) -> Any:
     """The state for this version of the class. Raises `DecodeError`, and what `upgrade` raises."""
     version = version_of(stored)
     require_readable(type(server), version)
     state = stored.state if type(stored) is Versioned else stored
     if state is None or version >= server._quorate_checkpoint_version or not hasattr(server, "upgrade"):
         return state
-    return server.upgrade(Versioned(state, version))
+    result = server.upgrade(Versioned(state, version))
+    return await result if isawaitable(result) else result

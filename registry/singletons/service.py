@@ -254,7 +254,7 @@ class Singletons:
         return ref
 
     async def accept_state_store(self) -> None:
-        """Let `Durable` classes start with whatever the state store of their node has, because their states were moved or lost."""
+        """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
         await self._sweeper.accept_state_store()
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:

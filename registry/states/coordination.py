@@ -60,7 +60,7 @@ class CoordinationStates:
         fresh = False  # whether `found` is from the store itself, not from this node's copy
         while True:
             last = _fence_in(found[0])
-            # Without a fence, the owner was deleted, and this write is late.
+            # Without a fence, the owner was deleted.
             refused = bool(changes) if last is None else last > fence
             if refused and fresh:
                 raise stale(self, fence)
@@ -68,7 +68,10 @@ class CoordinationStates:
             for path, bucket in zip(touched if then else (), found[1:], strict=False):
                 then.append(_changed(path, bucket, touched[path]))
             guard = [unchanged(path, _revision(item)) for path, item in zip(paths, found, strict=True)]
-            result = await self._groups.txn(self._store.session.id, guard, then, map(Get, paths))
+            try:
+                result = await self._groups.txn(self._store.session.id, guard, then, map(Get, paths))
+            except TooLarge as error:
+                raise _too_large("one change would rewrite", error.size_bytes, error.limit_bytes) from None
             if result.succeeded and not refused:
                 return
             found, fresh = found if result.succeeded else list(result.results), True
@@ -112,10 +115,14 @@ def _changed(path: bytes, bucket: KeyValue | None, changes: Changes) -> Op:
     flat = [one for part, value in parts.items() if value is not None for one in (part, value)]
     data = pack(flat)
     if len(data) > VALUE_LIMIT_BYTES:
-        raise TooLarge(
-            f"the state is too large for the coordination store: one of its records would have {len(data)} bytes, over the "
-            f"limit of {VALUE_LIMIT_BYTES}; nothing was stored. Use a database: Node(states=...)",
-            size_bytes=len(data),
-            limit_bytes=VALUE_LIMIT_BYTES,
-        )
+        raise _too_large("one of its records would have", len(data), VALUE_LIMIT_BYTES)
     return Put(path, data) if flat else Delete(path)
+
+
+def _too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:
+    return TooLarge(
+        f"the state is too large for the coordination store: {what} {size_bytes} bytes, over the limit of {limit_bytes}; "
+        "nothing was stored. Use a database: Node(states=...)",
+        size_bytes=size_bytes,
+        limit_bytes=limit_bytes,
+    )

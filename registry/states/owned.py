@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from typing import Any, Generic, TypeVar
 
@@ -42,14 +43,13 @@ class Stored:
 
     era: int = 0
     store: str = ""
-    moved: bool = False  # the next owner accepts any state store
 
     def encode(self) -> bytes:
-        return pack([self.era, self.store, self.moved])
+        return pack([self.era, self.store])
 
     @classmethod
     def decode(cls, item: KeyValue | None) -> "Stored":
-        return cls() if item is None else cls(*unpack(item.value)[:3])
+        return cls() if item is None else cls(*unpack(item.value)[:2])
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -136,12 +136,25 @@ class Owned:
     def load(self, key: bytes) -> Pending[dict[bytes, bytes]]:
         """Read a state. The result also raises `StateUnavailable` and `StaleFence`."""
 
-        async def read() -> dict[bytes, bytes]:
+        return self.run(partial(self._load, key), patience_s=LOAD_S)
+
+    def erase(self, key: bytes) -> Pending[None]:
+        """Delete a state."""
+
+        async def attempt() -> None:
+            await self.save(key, dict.fromkeys(await self._load(key)))
+
+        return self.run(attempt)
+
+    async def _load(self, key: bytes) -> dict[bytes, bytes]:
+        states = self._stores.states
+        while True:
             if not self._has_states:
                 await self._claim_states()
-            return await self._stores.states.load(self.name, key)
-
-        return self.run(read, patience_s=LOAD_S)
+            parts = await states.load(self.name, key)
+            if parts or await states.fence(self.name) is not None:
+                return parts
+            self._has_states = False  # the database was emptied
 
     async def save(self, key: bytes, changes: Changes) -> None:
         """Change a state that was loaded. For use inside `run`."""
@@ -153,11 +166,11 @@ class Owned:
         if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
             self._record = seen
         last, stored = await states.fence(self.name), self._stored()
-        first = stored.moved or not stored.store
+        first = not stored.store
         if not first and (stored.store != states.name or last is None):
             raise StateUnavailable(
                 f"its state was kept in {stored.store}, but the state store of this node ({states.name}) does not have it. Give "
-                "all nodes the same `states`. If the state was moved or is lost, call singletons.accept_state_store()"
+                "all nodes the same `states`. If the state was moved or is lost, call singletons.accept_state_store() on this node"
             )
         if first and last is not None:  # it may be that of an earlier cluster
             era = last.era + (last > (last.era, self._ownership(), self._writes))

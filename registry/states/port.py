@@ -57,7 +57,8 @@ class StateStore(Protocol):
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         """Store the fence and the changes, atomically and durably. Raises `StaleFence` if the owner has a higher fence.
 
-        Each ownership begins with a call without changes.
+        Each ownership begins with a call without changes. Only that may add an owner. Changes for an unknown one raise
+        `StaleFence`, because the rest of its state is lost.
         """
         ...
 
@@ -71,6 +72,6 @@ class StateStore(Protocol):
 def stale(store: StateStore, fence: Fence) -> StaleFence:
     """The error for a write that a store has refused."""
     return StaleFence(
-        f"the state store ({store.name}) has a later owner than the one with fence {fence.ownership}, so nothing was stored. "
-        "If this lasts, another cluster uses the same database"
+        f"the state store ({store.name}) has refused the fence {fence.ownership}, so nothing was stored. Either there is a "
+        "later owner, perhaps in another cluster, or the database has lost its data"
     )

@@ -15,20 +15,22 @@ from .port import Changes, Fence, stale
 
 CONNECTIONS = 10  # of one node, at most
 
-RAISE_FENCE = """
+CHECK_FENCE = """
 local last = redis.call('GET', KEYS[1])
 if last and last > ARGV[1] then return 0 end
-redis.call('SET', KEYS[1], ARGV[1])
 """
 # ARGV: the fence, the number of parts to delete, these parts, and then parts with their values.
-SAVE = f"""{RAISE_FENCE}
+SAVE = f"""{CHECK_FENCE}
+if not last and #ARGV > 2 then return 0 end
+redis.call('SET', KEYS[1], ARGV[1])
 local deleted = 2 + tonumber(ARGV[2])
 for i = 3, deleted do redis.call('HDEL', KEYS[3], ARGV[i]) end
 for i = deleted + 1, #ARGV, 2 do redis.call('HSET', KEYS[3], ARGV[i], ARGV[i + 1]) end
 redis.call(redis.call('EXISTS', KEYS[3]) == 1 and 'SADD' or 'SREM', KEYS[2], KEYS[3])
 return 1
 """
-DELETE = f"""{RAISE_FENCE}
+DELETE = f"""{CHECK_FENCE}
+redis.call('SET', KEYS[1], ARGV[1])
 for _, hash in ipairs(redis.call('SMEMBERS', KEYS[2])) do redis.call('UNLINK', hash) end
 redis.call('UNLINK', KEYS[2])
 return 1

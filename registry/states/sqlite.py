@@ -19,10 +19,8 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
     owner BLOB, key BLOB, part BLOB, value BLOB NOT NULL, PRIMARY KEY (owner, key, part)
 );
 """
-RAISE_FENCE = """
-INSERT INTO quorate_fences VALUES (?, ?)
-ON CONFLICT DO UPDATE SET fence = excluded.fence WHERE fence <= excluded.fence
-"""
+ADD_FENCE = "INSERT OR IGNORE INTO quorate_fences VALUES (:owner, :fence)"
+RAISE_FENCE = "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence <= :fence"
 
 
 class SqliteStates:
@@ -46,7 +44,7 @@ class SqliteStates:
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         def write(database: sqlite3.Connection) -> None:
-            self._raise_fence(database, owner, fence)
+            self._raise_fence(database, owner, fence, known=bool(changes))
             database.executemany(
                 "DELETE FROM quorate_parts WHERE owner = ? AND key = ? AND part = ?",
                 [(owner, key, part) for part, value in changes.items() if value is None],
@@ -69,8 +67,13 @@ class SqliteStates:
         await asyncio.get_running_loop().run_in_executor(self._thread, self._disconnect)
         self._thread.shutdown()
 
-    def _raise_fence(self, database: sqlite3.Connection, owner: bytes, fence: Fence) -> None:
-        if not database.execute(RAISE_FENCE, (owner, fence.text())).rowcount:
+    def _raise_fence(
+        self, database: sqlite3.Connection, owner: bytes, fence: Fence, *, known: bool = False
+    ) -> None:
+        row = {"owner": owner, "fence": fence.text()}
+        if not known:
+            database.execute(ADD_FENCE, row)
+        if not database.execute(RAISE_FENCE, row).rowcount:
             raise stale(self, fence)
 
     async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:

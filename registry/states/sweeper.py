@@ -7,15 +7,18 @@ that itself (`owned.py`).
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
 from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.backlog import Backlog
+from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
 
 from .owned import ATTEMPT_S, Stored, Stores
+from .port import Fence
 
 log = logging.getLogger("quorate.registry")
 
@@ -44,9 +47,17 @@ class Sweeper:
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
+        states = self._stores.states
         for item in await self._store.range(STORED):
-            anywhere = replace(Stored.decode(item), moved=True).encode()
-            await self._store.txn([unchanged(item.key, item.mod_revision)], [Put(item.key, anywhere)])
+            name, stored = item.key.removeprefix(STORED), Stored.decode(item)
+            if not stored.store:
+                continue
+            if await states.fence(name) is None:
+                with suppress(StaleFence):  # it has one by now
+                    await states.save(name, b"", Fence(stored.era, 0, 0), {})
+            if stored.store != states.name:
+                here = Put(item.key, replace(stored, store=states.name).encode())
+                await self._store.txn([unchanged(item.key, item.mod_revision)], [here])
 
     def _changed(self, events: Sequence[Event]) -> None:
         for event in events:
@@ -68,8 +79,7 @@ class Sweeper:
         record = self._store.peek(STORED + name).value
         if record is None or self._store.peek(IN_USE + name).value is not None:
             return None
-        stored = Stored.decode(record)
-        return record if stored.moved or stored.store in ("", self._stores.states.name) else None
+        return record if Stored.decode(record).store in ("", self._stores.states.name) else None
 
     async def _sweep(self) -> None:
         while self._names:

@@ -62,7 +62,7 @@ class Database:
         await asyncio.sleep(0.001)
 
     def _write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> bool:
-        if self.fences.get(owner, fence) > fence:
+        if self.fences.get(owner, fence) > fence or (changes and owner not in self.fences):
             return False
         self.fences[owner] = fence
         self.written += [changes] if changes else []

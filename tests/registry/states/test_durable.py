@@ -7,13 +7,16 @@ from typing import Any, ClassVar
 import pytest
 
 from quorate import (
+    CalleeExited,
     CallerError,
     CallTimeout,
+    ClaimLost,
     DoesNotStart,
     Durable,
     Exit,
     NotCallable,
     RemoteError,
+    TooLarge,
     Versioned,
     raises,
     reentrant,
@@ -67,8 +70,33 @@ class Jobs(Durable, name="jobs"):
     async def finish(self) -> None:
         self.add("last")
         await self.retire()
-        with pytest.raises(RuntimeError, match="cannot be changed"):
-            self.add("too late")
+        self.add("too late")
+        with pytest.raises(ClaimLost):
+            await self.state.save()
+
+    @reentrant
+    async def end_beside(self) -> None:
+        await self.end_with("crash")
+
+    @raises(TooLarge)
+    def put_much(self) -> None:
+        self.put("a", bytes(1 << 20))
+
+
+class Counting(Jobs):
+    starts: ClassVar[list[int]] = []
+
+    async def take_over(self, state: None) -> None:
+        self.starts.append(self.state.get("count", 0))
+        await self.keep_running()
+
+    async def run(self) -> None:
+        while True:
+            self.state["count"] = self.state.get("count", 0) + 1
+            await asyncio.sleep(0.001 if self.name == "fast" else 0.07)
+
+    def hand_over(self) -> None:
+        self.state["handed"] = self.state["count"]
 
 
 class Converted(Durable, name="jobs"):
@@ -177,6 +205,8 @@ def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> 
                 assert len(database.written) == count
             with pytest.raises(RemoteError):
                 await ref.call(Jobs.end_with, "crash")
+            with pytest.raises(RemoteError):
+                await ref.call(Jobs.end_beside)
             await sim.run_for(2)
             assert await ref.call(Jobs.read) == {"ended": "exit"}
             with pytest.raises(NotCallable, match="nothing happened"):
@@ -264,7 +294,7 @@ def test_it_does_not_start_with_a_store_that_lacks_its_state(database: bool) -> 
             for _ in range(2):
                 with pytest.raises(DoesNotStart, match="was kept in test"):
                     await ref.call(Jobs.read)
-            await sim.node("n1").singletons.accept_state_store()
+            await sim.node("n2").singletons.accept_state_store()
             await sim.run_for(1)
             assert await ref.call(Jobs.add, 2) == 1
 
@@ -290,6 +320,8 @@ def test_a_state_that_is_too_large_for_the_coordination_store_fails_its_call_and
             await ref.call(Jobs.put, "a", 1)
             with pytest.raises(RemoteError, match="Use a database"):
                 await ref.call(Jobs.put, "a", bytes(1 << 20))
+            with pytest.raises(CalleeExited, match="TooLarge"):  # it cannot go on with what it has in memory
+                await ref.call(Jobs.put_much)
             assert await ref.call(Jobs.read) == {"a": 1}
 
     simulate(main)
@@ -315,6 +347,104 @@ def test_a_state_is_upgraded_once_and_an_older_class_does_not_touch_it(
             assert Converted.upgrades == [0]
             await deploy(sim, exports=[Jobs])
             with pytest.raises(DoesNotStart, match="has version 2"):
+                await ref.call(Jobs.read)
+
+    simulate(main)
+
+
+@both
+def test_a_database_that_was_emptied_under_a_running_owner_does_not_look_like_an_empty_state(
+    entity: bool,
+) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.add, 1)
+            await sim.run_for(12 * entity)
+            database.fences.clear()
+            database.parts.clear()
+            with pytest.raises(DoesNotStart if entity else RemoteError):
+                await ref.call(Jobs.add, 2)
+            with pytest.raises(DoesNotStart, match="was kept in test"):
+                await ref.call(Jobs.read)
+
+    simulate(main)
+
+
+def test_accepting_a_store_does_not_let_another_one_in() -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=Database()) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            await ref.call(Jobs.add, 1)
+            await sim.node("n2").singletons.accept_state_store()
+            sim.configure(other := "n2" if owner(sim) == "n3" else "n3", states=None)
+            await sim.stop(other)
+            sim.restart(other)
+            await sim.run_for(3)
+            await move(sim)
+            with pytest.raises(DoesNotStart, match="was kept in test"):
+                await ref.call(Jobs.read)
+
+    simulate(main)
+
+
+@both
+def test_retiring_is_not_disturbed_by_a_loop_that_changes_the_state(
+    entity: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Counting, "starts", [])
+
+    async def main() -> None:
+        async with cluster(Counting, states=(database := Database())) as sim:
+            await (await find(sim, Counting, entity=entity, key="fast")).call(Jobs.finish)
+            await sim.run_for(7)
+            assert (Counting.starts, database.is_empty()) == ([0], True)
+
+    simulate(main)
+
+
+def test_a_long_poll_that_is_aborted_does_not_take_the_changes_of_others_with_it() -> None:
+    async def main() -> None:
+        async with cluster(Counting) as sim:
+            ref = await find(sim, Counting, entity=False)
+            ref.cast(Jobs.wait)
+            await sim.run_for(1)
+            sim.node(owner(sim)).singletons.draining = True
+            await sim.run_for(33)
+            assert (await ref.call(Jobs.read))["handed"] > 100
+
+    simulate(main)
+
+
+def test_a_singleton_stays_if_the_other_node_cannot_read_its_state() -> None:
+    async def main() -> None:
+        async with cluster(Converted) as sim:
+            ref = await find(sim, Converted, entity=False)
+            await ref.call(Converted.put, "a", 1)
+            sim.configure(other := "n2" if owner(sim) == "n3" else "n3", exports=[Jobs])
+            await sim.stop(other)
+            sim.restart(other)
+            await sim.run_for(3)
+            sim.node(owner(sim)).singletons.draining = True
+            await sim.run_for(3)
+            assert await ref.call(Converted.read) == {"a": 1}
+
+    simulate(main)
+
+
+def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() -> None:
+    class Returning(Durable, name="jobs"):
+        state_version = 1
+
+        def upgrade(self, old: Versioned[Any]) -> object:
+            return {"a": 2}
+
+    async def main() -> None:
+        async with cluster(Jobs) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            await ref.call(Jobs.put, "a", 1)
+            await deploy(sim, exports=[Returning])
+            with pytest.raises(DoesNotStart, match="must change"):
                 await ref.call(Jobs.read)
 
     simulate(main)

@@ -172,6 +172,7 @@ def test_invalid_reminders_are_refused() -> None:
                 (("ring",), {"after_s": 1, "at": now}, "not both"),
                 (("ring",), {"after_s": float("nan")}, "number of seconds"),
                 (("ring",), {"every_s": 0}, "number of seconds"),
+                (("ring",), {"at": datetime.max.replace(tzinfo=UTC)}, "too far"),
                 (("ring",), {"at": "noon"}, "time zone"),
                 (("ring",), {"after_s": 1, "name": ""}, "not empty"),
                 (("ring", 1, 2), {"after_s": 1}, "too many"),

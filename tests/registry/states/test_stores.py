@@ -111,6 +111,9 @@ def test_a_store_refuses_a_lower_fence(address: str | None) -> None:
     async def main() -> None:
         async with opened(address) as store:
             owner, fence = uuid4().bytes, Fence(1, 2**62 + 1, 10)
+            with pytest.raises(StaleFence):  # as after the database was emptied
+                await store.save(owner, b"", fence, {b"a": b"0"})
+            assert await store.fence(owner) is None
             await store.save(owner, b"", fence, {})
             await store.save(owner, b"", fence, {b"a": b"1"})
             for lower in (

@@ -30,7 +30,7 @@ class Euros(Singleton[Any], name="account"):
 class Cents(Euros, name="account"):
     state_version = 1
 
-    def upgrade(self, old: Versioned[int]) -> int:
+    async def upgrade(self, old: Versioned[int]) -> int:
         assert old.version == 0
         return old.state * 100
 
