@@ -209,7 +209,7 @@ async def moves() -> list[Row]:
     async with cluster() as made:
         node, (ref,) = made.node, await made.cells(1)
         rows = [await call_cost(node, ref, "another node")]
-        for size, size_bytes in (("1 kB", 1000), ("50 MB", 50_000_000)):
+        for size, size_bytes in (("1 kB", 1000), ("100 MB", 100_000_000)):
             await ref.call(Cell.grow, size_bytes)
             pauses = []
             for _ in range(ROUNDS):

@@ -2,7 +2,8 @@
 
 All states share one file, `parked/states.log`, to which records are appended (length, CRC-32C, body). All
 pending records are written together, with one sync. A record is either a state, or the note that a later
-owner has it. The file is rewritten when much of it is obsolete, and removed when nothing is parked.
+owner has it. The file is rewritten when much of it is obsolete, and removed when nothing is parked. A state
+that is too large for the store has a file of its own, to which its record refers (`state_files.py`).
 
 This node is the authority over a state until the store says that a later owner has it (see
 `earlier_states.py`). Once `written` has returned, a state is in the file, unless the disk has failed. A
@@ -15,15 +16,17 @@ import logging
 import struct
 from collections.abc import Iterator
 from contextvars import Context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import crc32c
 
 from quorate.core import DecodeError, Disk, File, pack, unpack
 
+from .singleton_records import CHECKPOINT_BYTES
+from .state_files import DIRECTORY, StateFile, StateFiles, write_file
+
 log = logging.getLogger("quorate.registry")
 
-DIRECTORY = "parked"
 PATH = f"{DIRECTORY}/states.log"
 SLICE_BYTES = 1024 * 1024  # appended in one turn of the loop
 ENCODED_BYTES = 64 * 1024  # encoded again in one turn of the loop, when the file is rewritten
@@ -41,6 +44,10 @@ class ParkedState:
     `holds` are the earlier ownerships whose states this one contains. `shared` is the last of these states,
     if the store may not know that this owner received it. Then a later owner may have received the same
     state.
+
+    An `interim` state is one that its owner continued with: the large state that it began with, or that it tried to hand over. It
+    stands in for the checkpoint that the store cannot take. The last state of the ownership replaces it, and a later checkpoint of that
+    ownership makes it obsolete.
     """
 
     name: bytes
@@ -52,24 +59,39 @@ class ParkedState:
     in_doubt: bytes | None = None
     holds: tuple[int, ...] = ()
     shared: bytes | None = None
+    interim: bool = False
+
+    def large(self) -> list[bytes]:
+        """Those of `data` and `shared` that have their own files."""
+        return [data for data in (self.data, self.shared or b"") if len(data) > CHECKPOINT_BYTES]
 
 
-def encode_parked(state: ParkedState) -> bytes:
+Files = tuple[
+    StateFile | None, StateFile | None
+]  # of `data` and of `shared`, which are empty in the record then
+NO_FILES: Files = (None, None)
+
+
+def encode_parked(state: ParkedState, files: Files = NO_FILES) -> bytes:
     """Encode a state as a record of the file."""
     fields = [
         state.name,
         state.fence,
         state.node,
-        state.data,
+        b"" if files[0] else state.data,
         state.revision,
         state.checkpoint,
         state.in_doubt,
+        list(state.holds),
+        b"" if files[1] else state.shared,
     ]
-    return _record([*fields, list(state.holds), state.shared])
+    if state.interim or files != NO_FILES:
+        fields += [state.interim, *[list(file or ()) for file in files]]
+    return _record(fields)
 
 
-def decode_records(data: bytes) -> Iterator[tuple[int, ParkedState | tuple[bytes, int]]]:
-    """Yield the records of a file in order, each with the offset of its end.
+def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int], Files]]:
+    """Yield the records of a file in order, each with the files that it refers to.
 
     A record is a state, or the name and fence of a deleted one. Raises `DecodeError` at the first record that
     is damaged or truncated.
@@ -96,15 +118,15 @@ def decode_records(data: bytes) -> Iterator[tuple[int, ParkedState | tuple[bytes
                 (bytes() | None) as in_doubt,
                 list(holds),
                 (bytes() | None) as shared,
+                *more,
             ]:
-                yield (
-                    end,
-                    ParkedState(
-                        name, fence, node, state, revision, checkpoint, in_doubt, tuple(holds), shared
-                    ),
+                interim, first, second = more or (False, (), ())
+                parked = ParkedState(
+                    name, fence, node, state, revision, checkpoint, in_doubt, tuple(holds), shared, interim
                 )
+                yield parked, (StateFile(*first) if first else None, StateFile(*second) if second else None)
             case [bytes(name), int(fence)]:
-                yield end, (name, fence)
+                yield (name, fence), NO_FILES
             case _:
                 raise DecodeError(f"the record at byte {start} is not a parked state")
         start = end
@@ -122,7 +144,9 @@ class Parking:
         self._disk = disk
         self._states: dict[bytes, dict[int, ParkedState]] = {}
         self._count = 0
-        self._unwritten: list[bytes] = []
+        self._large: dict[tuple[bytes, int], ParkedState] = {}  # the states with files, by name and fence
+        self._files = None if disk is None else StateFiles(disk)
+        self._unwritten: list[bytes | ParkedState] = []  # records, and states whose files come first
         self._writing = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None  # the next write, which all present callers await
         self._file: File | None = None
@@ -138,6 +162,11 @@ class Parking:
         """Whether the states are lost when this node stops."""
         return self._disk is None
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether `written` has work left: the last write failed, or a crash has left files that no record refers to."""
+        return self.failed or (self._files is not None and self._files.any_unused())
+
     def of(self, name: bytes) -> list[ParkedState]:
         """The parked states of a singleton, the oldest first."""
         return sorted(self._states.get(name, {}).values(), key=lambda state: state.fence)
@@ -149,15 +178,24 @@ class Parking:
         """The names of singletons with parked states, in the order in which they were parked."""
         return list(self._states)
 
+    def interim(self) -> list[ParkedState]:
+        """The interim states."""
+        return [state for state in self._large.values() if state.interim]
+
     def __len__(self) -> int:
         return self._count
 
     def add(self, state: ParkedState) -> None:
-        """Keep a state. It is on disk when `written` returns."""
+        """Keep a state, in place of another one of that ownership. It is on disk when `written` returns."""
         states = self._states.setdefault(state.name, {})
-        self._count += state.fence not in states
+        if state.fence in states:
+            self._forget(states[state.fence])
+        self._count += 1
         states[state.fence] = state
-        self._unwritten.append(encode_parked(state))
+        if state.large():
+            self._large[state.name, state.fence] = state
+        if self._disk is not None:
+            self._unwritten.append(state if state.large() else encode_parked(state))
 
     def remove(self, name: bytes, fence: int) -> None:
         """Delete a state. The deletion is on disk when `written` returns."""
@@ -167,9 +205,13 @@ class Parking:
             return
         if not states:
             del self._states[name]
-        self._count -= 1
-        self._waste_bytes += len(state.data) + len(state.checkpoint or b"") + len(state.in_doubt or b"")
+        self._forget(state)
         self._unwritten.append(_record([name, fence]))
+
+    def _forget(self, state: ParkedState) -> None:
+        self._count -= 1
+        self._large.pop((state.name, state.fence), None)
+        self._waste_bytes += len(state.data) + len(state.checkpoint or b"") + len(state.in_doubt or b"")
 
     async def written(self) -> None:
         """Return when everything that was added or deleted before is on disk.
@@ -188,7 +230,7 @@ class Parking:
             if disk is None:
                 self._unwritten.clear()
                 return
-            if not self._unwritten and not self.failed:
+            if not self._unwritten and not self.is_behind:
                 return  # the write before included it
             try:
                 if not self._states:
@@ -197,6 +239,10 @@ class Parking:
                     await self._rewrite(disk)
                 else:
                     await self._append(self._file, self._unwritten)
+                if self._files is not None and not self._unwritten:  # the records on disk are up to date
+                    await self._files.keep_only(
+                        [data for one in self._large.values() for data in one.large()]
+                    )
             except OSError as error:
                 if not self.failed:
                     log.error(
@@ -212,20 +258,22 @@ class Parking:
                 self.failed = False
 
     async def set_aside(self, state: ParkedState) -> str | None:
-        """Move a state that no owner accepts into a file of its own. Returns the path, or None if there is no disk to keep it on."""
+        """Move a state that no owner accepts into a file of its own. Returns the path, or None if there is no disk to keep it on.
+
+        If `data` or `shared` is large, it is in a further file, whose name ends with `.0` or `.1`.
+        """
         if self._disk is None:
             self.remove(state.name, state.fence)
             return None
         self.any_aside = True
         path = f"{DIRECTORY}/{hashlib.sha256(state.name).hexdigest()[:16]}-{state.fence}.aside"
-        file = self._disk.open(path, create=True)
-        try:
-            file.truncate(0)
-            file.append(encode_parked(state))
-            await file.sync()
-        finally:
-            file.close()
-        await self._disk.sync_dir(DIRECTORY)
+        files: list[StateFile | None] = []
+        for number, data in enumerate((state.data, state.shared or b"")):
+            large = len(data) > CHECKPOINT_BYTES
+            files.append(
+                StateFile(number, await write_file(self._disk, f"{path}.{number}", data)) if large else None
+            )
+        await write_file(self._disk, path, encode_parked(state, (files[0], files[1])))
         self.remove(state.name, state.fence)
         await self.written()
         return self._disk.describe(path)
@@ -237,15 +285,28 @@ class Parking:
 
     # The file
 
-    async def _append(self, file: File, records: list[bytes]) -> None:
+    async def _encoded(self, state: ParkedState) -> bytes:
+        """Write the files of a state, and return its record. That is empty if a later record replaces it."""
+        assert self._files is not None
+        if self.get(state.name, state.fence) is not state:
+            return b""
+        first, second = [
+            await self._files.write(data) if len(data) > CHECKPOINT_BYTES else None
+            for data in (state.data, state.shared or b"")
+        ]
+        return encode_parked(state, (first, second))
+
+    async def _append(self, file: File, records: list[bytes | ParkedState]) -> None:
         """Write records in slices, including those added meanwhile, then sync."""
         while records:
-            size, count = 0, 0
-            while count < len(records) and size < SLICE_BYTES:
-                size += len(records[count])
-                count += 1
-            file.append(b"".join(records[:count]))
-            del records[:count]
+            some: list[bytes] = []
+            size = 0
+            while len(some) < len(records) and size < SLICE_BYTES:
+                record = records[len(some)]
+                some.append(record if isinstance(record, bytes) else await self._encoded(record))
+                size += len(some[-1])
+            file.append(b"".join(some))
+            del records[: len(some)]
             await asyncio.sleep(0)
         await file.sync()
 
@@ -262,7 +323,7 @@ class Parking:
             self._waste_bytes = 0
             size = 0
             for name in self.names():
-                data = b"".join(map(encode_parked, self.of(name)))
+                data = b"".join([await self._encoded(state) for state in self.of(name)])
                 file.append(data)
                 size += len(data)
                 if size >= ENCODED_BYTES:
@@ -290,6 +351,8 @@ class Parking:
         """Copy a damaged file before it is replaced."""
         if not self._damaged:
             return
+        assert self._files is not None
+        self._files.keep_unused()
         file = disk.open(f"{PATH}.damaged", create=True)
         try:
             file.truncate(0)
@@ -307,12 +370,13 @@ class Parking:
             data = file.read(0, file.size())
         finally:
             file.close()
+        found: dict[tuple[bytes, int], tuple[ParkedState, Files]] = {}
         try:
-            for _, record in decode_records(data):
+            for record, files in decode_records(data):
                 if isinstance(record, ParkedState):
-                    self._states.setdefault(record.name, {})[record.fence] = record
+                    found[record.name, record.fence] = record, files
                 else:
-                    self._states.get(record[0], {}).pop(record[1], None)
+                    found.pop(record, None)
         except DecodeError as error:
             self._damaged = data
             log.error(
@@ -322,5 +386,21 @@ class Parking:
                 error,
                 disk.describe(PATH),
             )
-        self._states = {name: states for name, states in self._states.items() if states}
-        self._count = sum(map(len, self._states.values()))
+        for state, files in found.values():
+            try:
+                self.add(self._completed(state, files))
+            except DecodeError as error:
+                self._damaged = data
+                log.error(
+                    "a parked singleton state (fence %d) in %s is damaged, and is not used: %s",
+                    state.fence,
+                    disk.describe(DIRECTORY),
+                    error,
+                )
+        self._unwritten.clear()
+
+    def _completed(self, state: ParkedState, files: Files) -> ParkedState:
+        """The state with what is in its files. Raises `DecodeError`."""
+        assert self._files is not None
+        data = self._files.read(files[0]) if files[0] else state.data
+        return replace(state, data=data, shared=self._files.read(files[1]) if files[1] else state.shared)

@@ -16,7 +16,11 @@ from .members import ANYWHERE, Where
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
-STATE_BYTES = 64 * 1024 * 1024  # of a state: above this, it cannot move to another node
+# Of a state: above this, it cannot move to another node. Encoding blocks the loop, and must take much less time than a session lasts.
+STATE_BYTES = 256 * 1024 * 1024
+WHOLE_BYTES = (
+    64 * 1024 * 1024
+)  # the same for a node of an earlier version, which gets the state as one message
 MISSING_LIMIT = 16  # states of earlier owners that the store lists for each singleton
 LONGEST_REST_S = 600.0  # between two tries to start a singleton that has failed
 

@@ -166,6 +166,37 @@ class ParkedStateRefused:
     error: str
 
 
+@dataclass(frozen=True, slots=True)
+class BulkBegin:
+    """`host` begins to send a large message (see `bulk.py`), and gives up an incomplete one.
+
+    `item` is the message without its large states, or None if none follows. `states` has, for each of them, the fields of `item`
+    that it belongs in, and its size. Their parts have the numbers after `number`.
+    """
+
+    host: Pid
+    number: int
+    item: StateTransfer | ParkedStateOffer | None
+    states: tuple[tuple[tuple[str, ...], int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class BulkPart:
+    """The next bytes of a large state from `host`."""
+
+    host: Pid
+    number: int
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class BulkReceived:
+    """The part `number` has arrived at `host`."""
+
+    host: Pid
+    number: int
+
+
 NAMES_ON_THE_WIRE: dict[type, str] = {
     Piece: "Piece",
     StateTransfer: "Prepare",
@@ -175,6 +206,9 @@ NAMES_ON_THE_WIRE: dict[type, str] = {
     ParkedStateOffer: "Offer",
     NoParkedState: "Nothing",
     ParkedStateRefused: "Refused",
+    BulkBegin: "BulkBegin",
+    BulkPart: "BulkPart",
+    BulkReceived: "BulkReceived",
     Owner: "Owner",
     Flush: "Flush",
     Flushed: "Flushed",

@@ -16,8 +16,9 @@ from quorate.registry.entities.versions import Versioned
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.parking import Parking
-from quorate.registry.records.singleton_records import Missing
+from quorate.registry.records.singleton_records import WHOLE_BYTES, Missing
 from quorate.registry.records.txn_groups import TxnGroups
+from quorate.registry.routing.bulk import Bulk, WithState, large_states
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.owned import Stores
@@ -35,7 +36,7 @@ class HostConfig:
     """The time limits of a host, in seconds."""
 
     drain_s: float = 30.0  # for the messages in progress, and for `hand_over`, in a planned move
-    prepare_s: float = 10.0  # for the target to confirm that it has the state
+    prepare_s: float = 10.0  # for the target to confirm that it has the state, or another part of it
     park_s: float = 5.0  # like `drain_s`, when the node stops or has lost its session
     # For a live node to say whether it has the last state, before a new owner starts without it.
     ask_s: float = 10.0
@@ -66,6 +67,7 @@ class HostContext:
         self.store = store
         self.directory = directory
         self.transport = transport
+        self.bulk = Bulk(transport, self.clock)
         self.parking = parking
         self.config = config
         self.pid: Pid = transport.pid
@@ -75,7 +77,7 @@ class HostContext:
         self.entity_backlog = Backlog(self.clock)  # of entities to stop
         self.pacer = Pacer(node, self.entity_backlog)
         self.given: dict[bytes, int] = {}
-        """By name: the fences under which large states moved to owners that have not started yet."""
+        """By name: the fences under which large states moved to owners that do not have them on disk yet."""
         self.in_hand: set[tuple[bytes, int]] = set()
         """Ownerships, by name and fence, whose states are being saved or parked, although their processes may be gone."""
         self.moved: set[bytes] = set()
@@ -140,6 +142,21 @@ class HostContext:
             log.error(
                 "a message about the singleton %r cannot be sent to %s: %s", decode_name(name), to, error
             )
+
+    def send_state(self, to: Pid, name: bytes, item: WithState) -> None:
+        """Send a message with a state to a host, in parts if it is large."""
+        if to != self.pid and large_states(item) and self._takes_bulk(to):
+            self.bulk.send(to, name, item)
+        else:
+            self.transport.send(to, name, item)
+
+    def state_limit(self, to: Pid | None, limit_bytes: int) -> int:
+        """`limit_bytes`, or less if this host is of an earlier version."""
+        return limit_bytes if to is None or self._takes_bulk(to) else min(limit_bytes, WHOLE_BYTES)
+
+    def _takes_bulk(self, host: Pid) -> bool:
+        member = self.directory.members.get(host.node)
+        return member is not None and member.host == host and member.bulk
 
     def left_nothing(self, state: Missing) -> bool:
         """Whether a state that the store lists as missing certainly does not exist, because its node has none."""

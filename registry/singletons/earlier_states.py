@@ -10,6 +10,9 @@ the present owner:
   with it.
 
 Owners remove from the list what they have received. Then the node deletes its copy.
+
+An owner that begins with a state that is too large for the store parks it first, as the interim state of its own ownership. If it
+dies, that is what it has left. Its node offers it only if the list shows that no checkpoint of that ownership has followed.
 """
 
 import asyncio
@@ -30,6 +33,7 @@ from quorate.registry.records.singleton_records import (
     STATE_BYTES,
     History,
     Missing,
+    OwnerRecord,
     decode_checkpoint,
     decode_history,
     encode_assignment,
@@ -62,6 +66,7 @@ OVERLAP = "both this state and that of the owner contain an earlier one, and it 
 AT_ONCE = 25  # names checked in one turn of the loop
 UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most, because some owners may be busy for hours
+AGAIN_S = 15.0  # before a large state is offered again to an owner that may be writing it to its disk
 LOOK_S = 0.02  # how often to check what the owners have handled
 
 
@@ -200,7 +205,7 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
         return
     history = runner.records.history()
     missing = next((one for one in history.missing if one.fence == offer.fence), None)
-    if missing is None or offer.fence in instance.reconciling:
+    if missing is None or offer.fence in instance.reconciling or offer.fence in instance.holds:
         return  # an owner has received it, and its node will see that in the store
     later = [one.node for one in history.missing if offer.fence in one.before and one.node != offer.node]
     if later and _must_wait(runner, instance, offer, later):
@@ -287,11 +292,18 @@ def _reconciled(
 
 async def _settle(runner: RunnerBase, instance: Instance, offer: ParkedStateOffer) -> None:
     if instance.shared is not None:  # otherwise a checkpoint has recorded it
-        await runner.persist(instance, lambda: runner.records.record_held(instance))
+        await runner.record_held(instance)
     instance.dealt_with(held_by(offer))
 
 
 # -- the node where the state is parked ----------------------------------------------------------------------
+
+
+def _is_obsolete(parked: ParkedState, history: History) -> bool:
+    """Whether this is an interim state, and its ownership has ended with a later checkpoint."""
+    return parked.interim and any(
+        one.fence == parked.fence and one.base != parked.revision for one in history.missing
+    )
 
 
 class Offers:
@@ -318,6 +330,9 @@ class Offers:
         # By (name, fence): the number of refusals, and the earliest time for the next offer.
         self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
         self._fetches: dict[bytes, int] = {}  # see `_fetch`
+        self._sent: dict[
+            bytes, tuple[int, Pid, float]
+        ] = {}  # by name: the last large state, to whom, and when
 
     def changed(self, name: bytes) -> None:
         """A singleton has stopped here because the session was lost, or it has another owner."""
@@ -372,12 +387,25 @@ class Offers:
     def asked(self, name: bytes, ask: ParkedStateRequest) -> None:
         """A new owner asks for what an earlier one left here."""
         parked = self._host.parking.get(name, ask.fence)
+        if parked is not None and parked.interim:
+            history = self._history(name)
+            if history is not None and _is_obsolete(parked, history):
+                parked = None
+            elif history is None or not self._is_last(parked, history):
+                self._asked[name] = ask
+                return
         if parked is not None and self._offer(ask.host, parked):
             return
         if parked is not None or not self._is_ending(name, ask.fence):
             self._host.send(ask.host, name, NoParkedState(ask.fence))
         else:
             self._asked[name] = ask
+
+    def _is_last(self, parked: ParkedState, history: History) -> bool:
+        """Whether an interim state is certainly the last one of its ownership."""
+        key = parked.name, parked.fence
+        listed = any((one.fence, one.base) == (parked.fence, parked.revision) for one in history.missing)
+        return listed and not self._is_ending(*key) and key not in self._host.in_hand
 
     def refused(self, name: bytes, fence: int, error: str) -> None:
         """The owner does not take this state."""
@@ -411,13 +439,14 @@ class Offers:
                     host.parking.remove(name, parked.fence)
             host.transport.task(host.parking.written())
             return bool(host.parking.of(name))
-        held = {fence for parked in states if history.lacks(parked.fence) for fence in parked.holds}
+        lacked = [one for one in states if history.lacks(one.fence) and not _is_obsolete(one, history)]
+        held = {fence for parked in lacked for fence in parked.holds}
         for parked in states:
             if parked.fence > history.fence:
                 remains = True  # this node's copy of the store is behind
             elif not history.knows(parked.fence):
                 host.transport.task(self._set_aside(parked, "it has had too many owners since"))
-            elif not history.lacks(parked.fence):
+            elif not history.lacks(parked.fence) or _is_obsolete(parked, history):
                 self._refusals.pop((name, parked.fence), None)
                 host.parking.remove(name, parked.fence)
                 removed = True
@@ -426,8 +455,10 @@ class Offers:
                 _, not_before = self._refusals.get((name, parked.fence), (0, 0.0))
                 if own is None or own.fence <= parked.fence or now < not_before:
                     continue
+                if parked.interim and not self._is_last(parked, history):
+                    continue
                 if parked.fence not in held:  # otherwise a later state here contains it
-                    if not self._offer(own.host, parked):
+                    if not self._was_sent(parked, own, now) and not self._offer(own.host, parked):
                         self._fetch(name)
                     if host.transport.reachable(own.host):
                         self._under_way[name] = now, self._history_revision(name)
@@ -437,7 +468,16 @@ class Offers:
             host.given.pop(name, None)
         if not remains:
             self._fetches.pop(name, None)
+            self._sent.pop(name, None)
         return remains
+
+    def _was_sent(self, parked: ParkedState, own: OwnerRecord, now: float) -> bool:
+        """Whether the owner got this large state a short time ago, by a move or an offer."""
+        moved = own.after == parked.fence and own.host != self._host.pid and parked.large()
+        if moved and self._sent.get(parked.name, ())[:2] != (parked.fence, own.host):
+            self._sent[parked.name] = parked.fence, own.host, now
+        fence, to, at = self._sent.get(parked.name, (0, None, now))
+        return (fence, to) == (parked.fence, own.host) and now < at + AGAIN_S
 
     def _fetch(self, name: bytes) -> None:
         """Assign a singleton to this node, if it may run here, because its state is too large to go to the singleton."""
@@ -464,14 +504,15 @@ class Offers:
     def _offer(self, to: Pid, parked: ParkedState) -> bool:
         """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
         transport, size = self._host.transport, len(parked.data)
-        if to != self._host.pid and size > STATE_BYTES:
+        limit = self._host.state_limit(to, STATE_BYTES)
+        if to != self._host.pid and size > limit:
             log.error(
                 "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
                 "It is kept here until the singleton runs on this node again.",
                 decode_name(parked.name),
                 parked.fence,
                 size,
-                STATE_BYTES,
+                limit,
             )
             return False
         if not transport.reachable(to) or (size > CHECKPOINT_BYTES and transport.is_full(to)):
@@ -487,7 +528,9 @@ class Offers:
             parked.holds,
             parked.shared,
         )
-        transport.send(to, parked.name, offer)
+        self._host.send_state(to, parked.name, offer)
+        if to != self._host.pid and parked.large():
+            self._sent[parked.name] = parked.fence, to, self._host.now()
         return True
 
     async def _set_aside(self, parked: ParkedState, why: str) -> None:
@@ -500,5 +543,5 @@ class Offers:
             why,
             f"It is kept in {where}"
             if where
-            else f"There is no disk to keep it on. It was {parked.data!r:.2000}",
+            else f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}",
         )

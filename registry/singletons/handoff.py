@@ -10,10 +10,15 @@
 If `hand_over()` raises, the process is stopped, and the singleton starts again from its checkpoint. If anything else
 fails before 5, it takes its state back and continues. If the outcome of 5 is unknown, the source first renews its own
 record, so that a late commit can only fail. The ownership machine decides each next step.
+
+A state that fits into the store becomes the checkpoint in 5. A larger one is sent in parts (`routing/bulk.py`). The source writes it to
+its disk before 5, and the store lists it as missing. The target writes it to its own disk while the singleton runs, and only then
+removes it from that list. So at any time it is on a disk from which `earlier_states.py` gets it back.
 """
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from quorate.consensus import OutcomeUnknown, StoreError
@@ -23,7 +28,7 @@ from quorate.registry.entities.singleton import begin
 from quorate.registry.entities.versions import require_readable, version_of
 from quorate.registry.records.singleton_records import LARGE_BYTES, STATE_BYTES
 from quorate.registry.routing.delivery_machine import Envelope
-from quorate.registry.routing.messages import StateReceived, StateTransfer
+from quorate.registry.routing.messages import DiscardState, StateReceived, StateTransfer
 
 from . import ownership_machine as o
 from .instance import Instance
@@ -53,8 +58,9 @@ async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
 def _may_move(runner: RunnerBase, size: int) -> bool:
     """Whether a state of this size may move to another node. If not, the singleton stays here."""
     before, runner.cannot_move = runner.cannot_move, None
-    if size > STATE_BYTES:
-        runner.cannot_move = f"its state of {size} bytes is over the limit of {STATE_BYTES}; make it smaller"
+    limit = runner.host.state_limit(runner.machine.target, STATE_BYTES)
+    if size > limit:
+        runner.cannot_move = f"its state of {size} bytes is over the limit of {limit}; make it smaller"
         if before is None:
             log.error(
                 "the singleton %r stays on %s: %s", runner.term, runner.host.node.name, runner.cannot_move
@@ -67,7 +73,7 @@ def _may_move(runner: RunnerBase, size: int) -> bool:
             size,
             STATE_BYTES,
         )
-    return size <= STATE_BYTES
+    return size <= limit
 
 
 async def take_state(runner: RunnerBase, instance: Instance, phase: Phase) -> bool:
@@ -200,14 +206,26 @@ def prepare(runner: RunnerBase, effect: o.Prepare) -> None:
     host, instance = runner.host, runner.instance
     assert instance is not None and instance.encoded is not None
     transfer = StateTransfer(host.pid, effect.fence, effect.attempt, instance.encoded, instance.began)
-    host.transport.send(effect.target, runner.name, transfer)
-    host.clock.call_later(
-        host.config.prepare_s,
-        runner.send_message,
-        runner.machine.prepare_failed,
-        effect.fence,
-        effect.attempt,
-    )
+    host.send_state(effect.target, runner.name, transfer)
+    if not instance.is_small() and not runner.records.awaits_state(instance):
+        runner.keep_interim(instance, instance.encoded)
+    host.later(host.config.prepare_s, _check_progress, runner, effect, not instance.is_small())
+
+
+def _check_progress(runner: RunnerBase, effect: o.Prepare, large: bool) -> None:
+    """Call off the move if the target has not confirmed the state, unless parts are still arriving there."""
+    host, machine = runner.host, runner.machine
+    left_s = host.bulk.progress_at(effect.target.node) + host.config.prepare_s - host.now()
+    if large and left_s > 0 and machine.phase is Phase.LEAVING and machine.attempt == effect.attempt:
+        host.later(max(left_s, LOOK_S), _check_progress, runner, effect, large)
+    else:
+        runner.send_message(machine.prepare_failed, effect.fence, effect.attempt)
+
+
+def abandon(runner: RunnerBase, effect: o.Abandon) -> None:
+    """The target does not need the state any more."""
+    runner.host.bulk.call_off(effect.target, runner.name, effect.fence)
+    runner.send(effect.target, DiscardState(effect.fence, effect.attempt))
 
 
 def receive(runner: RunnerBase, transfer: StateTransfer) -> None:
@@ -239,10 +257,10 @@ async def commit(runner: RunnerBase, effect: o.Commit) -> None:
     """Make the target the owner."""
     instance = runner.instance
     assert instance is not None
-    if not instance.is_small():
-        assert instance.encoded is not None
-        instance.to_keep = runner.parked_state(instance, instance.encoded)
+    instance.to_keep = None
     try:
+        if not instance.is_small():
+            await _write_large(runner, instance)
         own, revision = await runner.records.commit(
             instance, effect.target, effect.target_session, effect.attempt
         )
@@ -257,6 +275,18 @@ async def commit(runner: RunnerBase, effect: o.Commit) -> None:
         runner.send_message(runner.machine.commit_failed, effect.fence, unknown=unknown)
         return
     runner.send_message(runner.machine.commit_answered, effect.fence, own, revision)
+
+
+async def _write_large(runner: RunnerBase, instance: Instance) -> None:
+    """Wait until the state is on this node's disk, or that has failed. Raises `StoreError`."""
+    encoded = instance.encoded
+    assert encoded is not None
+    instance.to_keep = runner.parked_state(instance, encoded)
+    if not runner.records.awaits_state(instance):
+        await runner.records.settle(instance)
+        if runner.interim(instance) is None:  # a checkpoint was in doubt
+            runner.keep_interim(instance, encoded)
+        await runner.host.parking.written()
 
 
 async def reclaim(runner: RunnerBase, effect: o.Reclaim) -> None:
@@ -276,10 +306,17 @@ def renewed(runner: RunnerBase, effect: o.Renewed) -> None:
     """The singleton is still here, under a new fence."""
     instance = runner.instance
     assert instance is not None and instance.server is not None
+    interim = runner.interim(instance)
+    if interim is not None:
+        instance.took([instance.fence], interim.data)
     instance.holds[instance.fence] = None  # listed as missing by `reclaim`
     instance.own = effect.own
     instance.fence = runner.gained = effect.own.fence
     instance.server.fence = effect.own.fence
+    if interim is not None:
+        held = (*interim.holds, interim.fence)
+        runner.host.parking.add(replace(interim, fence=instance.fence, holds=held, shared=interim.data))
+        runner.later(runner.record_held(instance))
     runner.perform(runner.delivery.renewed(effect.own.fence))
 
 
@@ -318,7 +355,7 @@ def depart(runner: RunnerBase, effect: o.Depart) -> None:
     for router in runner.routers:
         host.transport.watch(router)
     runner.perform(runner.delivery.moved(effect.to, unbegun))
-    if instance.to_keep is not None:  # until the new owner has started with it
+    if instance.to_keep is not None:  # until the new owner has it on disk
         host.given[runner.name] = instance.fence
         runner.settle_state(instance, runner.keep(instance.to_keep))
     log.debug(

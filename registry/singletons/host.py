@@ -15,15 +15,21 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.lost_links import LostLinks
-from quorate.registry.routing.messages import ParkedStateRefused, ParkedStateRequest
+from quorate.registry.routing.messages import (
+    BulkBegin,
+    BulkPart,
+    BulkReceived,
+    ParkedStateRefused,
+    ParkedStateRequest,
+)
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.port import StateStore
 
 from .context import HostConfig, HostContext
 from .earlier_states import Offers
 from .runner import SingletonRunner
+from .runner_base import WRITE_AGAIN_S
 
-WRITE_AGAIN_S = 5.0
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
 RUNNERS_AT_A_TIME = 25  # notified of a session in one turn of the loop: a few milliseconds
 
@@ -69,6 +75,11 @@ class Host(HostContext):
             runner.instance is not None and runner.instance.fence < revision
             for runner in self.runners.values()
         )
+
+    def parked(self) -> int:
+        """The number of states that ended ownerships have left here."""
+        running = sum(self.is_ending(state.name, state.fence) for state in self.parking.interim())
+        return len(self.parking) - running
 
     # Events
 
@@ -123,9 +134,11 @@ class Host(HostContext):
         self._backlog.add(send_message, self.runners.values())
 
     def host_down(self, host: Pid) -> None:
+        self.bulk.host_down(host)
         self.lost_links.add(host)
 
     def not_sent(self, host: Pid, name: bytes) -> None:
+        self.bulk.host_down(host)
         runner = self.runners.get(name)
         if runner is not None:
             runner.host_down(host)
@@ -139,6 +152,13 @@ class Host(HostContext):
             self.offers.asked(name, item)
         elif isinstance(item, ParkedStateRefused):
             self.offers.refused(name, item.fence, item.error)
+        elif type(item) is BulkBegin:
+            self.bulk.begun(item)
+        elif type(item) is BulkReceived:
+            self.bulk.confirmed(item)
+        elif type(item) is BulkPart:
+            if (whole := self.bulk.arrived(name, item)) is not None:
+                self.message_arrived(name, whole)
         else:
             runner = self.runner(name)
             runner.message_arrived(item)
@@ -150,7 +170,7 @@ class Host(HostContext):
         for name in list(islice(self._waiting, WAITING_AT_A_TICK)):
             self._look_after_waiting(name, self._waiting.pop(name))
         self.offers.tick()
-        if self.parking.failed and self.now() >= self._write_again_at:
+        if self.parking.is_behind and self.now() >= self._write_again_at:
             self._write_again_at = self.now() + WRITE_AGAIN_S
             self.transport.task(self.parking.written())
 

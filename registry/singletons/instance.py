@@ -83,7 +83,7 @@ class Instance(HeldProcess):
         self.postponed: dict[int, float] = {}  # since when offers have had to wait, by fence
         # Offers that it is handling, by the fences of all states in them.
         self.reconciling: dict[int, ParkedStateOffer] = {}
-        # A state that is too large for the store, to be kept until the new owner has started.
+        # A state that is too large for the store, to be kept until the new owner has it on disk.
         self.to_keep: ParkedState | None = None
         self._writing: asyncio.Lock | None = None
         self._handing_over: asyncio.Lock | None = None

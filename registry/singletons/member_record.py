@@ -49,12 +49,13 @@ class MemberRecord:
             since=0 if self._host.parking.any_aside else self.first_session,
             cordoned=self.cordoned,
             stopping=self.drained,
+            bulk=True,
         )
 
     def write(self) -> None:
         """Make sure that the store has the current record of this node, in its current session."""
         session = self._host.store.session.id
-        if not self._host.parking:
+        if not self._host.parked():
             # What is parked here from now on was owned in a session of this start, or even in the present one.
             emptied = (
                 self._nothing_before < session <= self._host.directory.known_revision

@@ -159,7 +159,7 @@ class OwnerStore:
     async def commit(self, instance: Instance, target: Pid, target_session: int, attempt: int) -> Answer:
         """Make `target` the owner, with the state that was handed over, unless the target's session has ended.
 
-        A state that is too large for the store counts as missing until the target has started with it.
+        A state that is too large for the store counts as missing until the target has it on disk.
         """
         assert instance.encoded is not None
         fence = instance.fence
@@ -263,6 +263,11 @@ class OwnerStore:
             await self._settle(instance)
             if not await self._write(instance, data, holds):
                 raise ClaimLost(term, instance.fence)
+
+    async def settle(self, instance: Instance) -> None:
+        """Make sure that no checkpoint is in doubt."""
+        async with instance.writing():
+            await self._settle(instance)
 
     def jobs(self) -> KeyValue | None:
         """The record of when the periodic jobs have run."""

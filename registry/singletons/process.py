@@ -20,6 +20,7 @@ from quorate.registry.entities.singleton import begin
 from quorate.registry.entities.surroundings import Surroundings
 from quorate.registry.errors import ClaimLost, NotASingleton
 from quorate.registry.records.keys import PartitionName
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import ENTITY, MESSAGE, Call, unpack_content
 
@@ -39,15 +40,19 @@ async def start(runner: RunnerBase, instance: Instance) -> None:
         if not runner.is_current(instance) or runner.machine.phase is not Phase.RUNNING:
             instance.ended()
             return
-        instance.jobs = runner.records.jobs()
+        instance.jobs, checkpoint = runner.records.jobs(), instance.checkpoint
         _spawn(runner, instance)
         assert instance.control is not None
         if found is not None:
             instance.took(held_by(found), found.state)
         await instance.control.run(partial(begin, state=state, control=instance.control))
         instance.begun = True
-        if found is not None:
-            await runner.persist(instance, lambda: runner.records.record_held(instance, found.state))
+        if found is not None and len(found.state) <= CHECKPOINT_BYTES:
+            await runner.record_held(instance, found.state)
+        elif found is not None:
+            if instance.checkpoint is checkpoint:  # otherwise `take_over` has written a later state
+                runner.keep_interim(instance, found.state)
+            runner.later(runner.record_held(instance))  # callers do not wait for the disk
     except Exception as error:  # noqa: BLE001 -- whatever the user's class raises is its own failure to start
         runner.found = found  # kept, because its node may be gone at the next attempt
         start_failed(runner, instance, error)
@@ -229,6 +234,7 @@ async def _keep_handed(runner: RunnerBase, instance: Instance, encoded: bytes) -
     if not runner.records.awaits_state(instance):
         try:
             await runner.records.save(instance, runner.term, encoded)
+            runner.drop_interim(instance.fence)
         except (ClaimLost, StoreError, TooLarge):
             await runner.keep(runner.parked_state(instance, encoded))
     runner.send_message(runner.machine.exited, instance.fence)

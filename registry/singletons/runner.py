@@ -182,6 +182,8 @@ class SingletonRunner(RunnerBase):
     async def release(self, effect: o.Release) -> None:
         try:
             parked = self.host.parking.get(self.name, effect.fence)
+            if parked is not None and parked.interim:  # other nodes delete the states that it contains
+                await self.host.parking.written()
             failure = self._failure() if self.failed else None
             own, revision = await self.records.release(
                 effect.fence, self.machine.session, parked=parked, failure=failure
@@ -275,7 +277,7 @@ _ACTIONS: dict[type, Callable[[SingletonRunner, Any], object]] = {
     o.Reclaim: _later(handoff.reclaim),
     o.Renewed: handoff.renewed,
     o.Resume: _later(handoff.resume),
-    o.Abandon: lambda runner, e: runner.send(e.target, DiscardState(e.fence, e.attempt)),
+    o.Abandon: handoff.abandon,
     o.Depart: handoff.depart,
     # stopping without a move
     o.Park: shutdown.park,

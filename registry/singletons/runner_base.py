@@ -7,6 +7,7 @@ calls them for the effects of the state machines.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -40,6 +41,7 @@ from .ownership_machine import Ownership
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
+WRITE_AGAIN_S = 5.0  # after the disk has failed
 LOOK_S = 0.01  # how often to look whether this node has seen its own write
 MOVED = "handed_over"  # the exit reason of a process whose singleton runs elsewhere now
 
@@ -181,6 +183,7 @@ class RunnerBase:
     async def keep(self, parked: ParkedState) -> bool:
         """Keep a state here until a later owner has it. Returns False if the store has it already."""
         if parked.data == parked.checkpoint and parked.in_doubt is None:
+            self.drop_interim(parked.fence)
             return False
         self.host.parking.add(parked)
         self.host.transport.submit(self.host.left_here, self.name)
@@ -192,6 +195,40 @@ class RunnerBase:
         return not self.records.awaits_state(instance) and await self.keep(
             self.parked_state(instance, encoded)
         )
+
+    def keep_interim(self, instance: Instance, encoded: bytes) -> None:
+        """Begin to write a large state that the ownership may continue with. See `ParkedState`."""
+        kept = self.host.parking.get(self.name, instance.fence)
+        if kept is not None and not kept.interim:
+            return  # the ownership has ended meanwhile
+        parked = replace(self.parked_state(instance, encoded), in_doubt=None, interim=True)
+        self.host.parking.add(parked)
+        self.later(self.host.parking.written())
+
+    def interim(self, instance: Instance) -> ParkedState | None:
+        """The interim state of this ownership, unless a checkpoint has followed it."""
+        kept = self.host.parking.get(self.name, instance.fence)
+        current = kept is not None and kept.interim and kept.revision == revision_of(instance.checkpoint)
+        return kept if current else None
+
+    def drop_interim(self, fence: int) -> None:
+        """The store has a later state of this ownership."""
+        kept = self.host.parking.get(self.name, fence)
+        if kept is not None and kept.interim:
+            self.host.parking.remove(self.name, fence)
+            self.later(self.host.parking.written())
+
+    async def record_held(self, instance: Instance, state: bytes | None = None) -> None:
+        """`OwnerStore.record_held`, as soon as the interim state is on disk, because other nodes then delete their copies."""
+        parking = self.host.parking
+        while self.interim(instance) is not None:
+            await parking.written()
+            if not parking.failed:
+                break
+            await sleep(self.host.clock, WRITE_AGAIN_S)
+            if not self.is_current(instance):
+                return
+        await self.persist(instance, lambda: self.records.record_held(instance, state))
 
     def parked_state(self, instance: Instance, encoded: bytes) -> ParkedState:
         item = instance.checkpoint
@@ -313,6 +350,7 @@ class RunnerBase:
             instance.saving = None
             raise
         instance.saving = None  # the caller continues in this very step, or never if the gate has closed
+        self.drop_interim(fence)
         if instance.encoded is not None:  # it is taking its state back after a move was called off
             instance.encoded = data
 

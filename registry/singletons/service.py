@@ -408,7 +408,7 @@ class Singletons:
 
     def parked(self) -> int:
         """The number of states that are parked here until a live owner takes them."""
-        return len(self._parking)
+        return self._host.parked()
 
     async def drain(self, deadline_s: float) -> DrainReport:
         """Hand over everything that runs here, and take no more singletons. Needs a quorum and another node.

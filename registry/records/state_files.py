@@ -1,0 +1,122 @@
+"""The files of large parked states: `parked/1.state` and so on, each with nothing but one encoded state.
+
+A file is complete and durable before a record of `parking.py` refers to it, and is removed after the last such record is obsolete.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+import crc32c
+
+from quorate.core import DecodeError, Disk
+
+DIRECTORY = "parked"
+SUFFIX = ".state"
+SLICE_BYTES = 512 * 1024  # written in one turn of the loop
+SYNC_BYTES = 8 * SLICE_BYTES  # written between two syncs, because those of the store's log wait for them
+
+
+class StateFile(NamedTuple):
+    """How a record refers to a file."""
+
+    number: int
+    checksum: int
+
+    @property
+    def path(self) -> str:
+        return f"{DIRECTORY}/{self.number}{SUFFIX}"
+
+
+async def write_file(disk: Disk, path: str, data: bytes) -> int:
+    """Write a file in slices, and make it durable. Returns its CRC-32C. Raises `OSError`."""
+    checksum = 0
+    file = disk.open(path, create=True)
+    try:
+        file.truncate(0)
+        for start in range(0, len(data), SLICE_BYTES):
+            piece = data[start : start + SLICE_BYTES]
+            file.append(piece)
+            checksum = crc32c.crc32c(piece, checksum)
+            await (asyncio.sleep(0) if (start + SLICE_BYTES) % SYNC_BYTES else file.sync())
+        await file.sync()
+    finally:
+        file.close()
+    await disk.sync_dir(DIRECTORY)
+    return checksum
+
+
+class StateFiles:
+    """The files of one node. Records that have the same `bytes` object share a file."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        # By `id`, because to hash or compare a state takes as long as to copy it.
+        self._written: dict[int, tuple[bytes, StateFile]] = {}
+        numbers = {name: name.partition(".")[0] for name in disk.list(DIRECTORY)}
+        self._last = max([int(number) for number in numbers.values() if number.isdecimal()], default=0)
+        self._paths = [f"{DIRECTORY}/{name}" for name in numbers if name.endswith(SUFFIX)]
+
+    async def write(self, data: bytes) -> StateFile:
+        """Return the file with this state, which is written first if there is none. Raises `OSError`."""
+        if id(data) not in self._written:
+            self._last += 1
+            path = StateFile(self._last, 0).path
+            self._paths.append(path)
+            try:
+                self._written[id(data)] = (
+                    data,
+                    StateFile(self._last, await write_file(self._disk, path, data)),
+                )
+            except OSError:
+                with suppress(OSError):  # it may have filled the disk
+                    self._disk.remove(path)
+                raise
+        return self._written[id(data)][1]
+
+    def read(self, wanted: StateFile) -> bytes:
+        """Raises `DecodeError` if the file is missing or damaged."""
+        for data, known in self._written.values():
+            if known == wanted:
+                return data
+        if not self._disk.exists(wanted.path):
+            raise DecodeError(f"{wanted.path} is missing")
+        file = self._disk.open(wanted.path)
+        try:
+            data = file.read(0, file.size())
+        finally:
+            file.close()
+        if crc32c.crc32c(data) != wanted.checksum:
+            raise DecodeError(f"the checksum of {wanted.path} is wrong")
+        self._written[id(data)] = data, wanted
+        return data
+
+    async def keep_only(self, states: Iterable[bytes]) -> None:
+        """Remove the files of all other states. Raises `OSError`."""
+        self._written = {id(data): self._written[id(data)] for data in states if id(data) in self._written}
+        for path in self._take_unused():
+            file = self._disk.open(path)
+            try:
+                for size in reversed(
+                    range(0, file.size(), SYNC_BYTES)
+                ):  # to free it all at once blocks the loop
+                    file.truncate(size)
+                    await asyncio.sleep(0)
+            finally:
+                file.close()
+            self._disk.remove(path)
+
+    def any_unused(self) -> bool:
+        return len(self._paths) > len(self._written)
+
+    def keep_unused(self) -> None:
+        """Rename the files that were not read, because they or their records are damaged. Raises `OSError`."""
+        for path in self._take_unused():
+            self._disk.rename(path, f"{path}.damaged")
+
+    def _take_unused(self) -> list[str]:
+        used = dict.fromkeys(file.path for _, file in self._written.values())
+        unused = [path for path in self._paths if path not in used and self._disk.exists(path)]
+        self._paths = list(used)
+        return unused

@@ -1,0 +1,72 @@
+"""Large parked states have their own files."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorate.registry.records.parking import ParkedState, Parking, encode_parked
+from quorate.registry.records.state_files import SLICE_BYTES
+from tests.registry.support import MemoryDisk, MemoryFile
+from tests.support import run
+
+DATA = bytes(range(256)) * 5000
+LARGE = ParkedState(b"large", 7, "a@h:1", DATA, holds=(5,), shared=DATA, interim=True)
+SMALL = ParkedState(b"small", 8, "a@h:1", b"state")
+
+
+async def filled() -> tuple[MemoryDisk, Parking]:
+    disk = MemoryDisk()
+    parking = Parking(disk)
+    parking.add(LARGE)
+    parking.add(SMALL)
+    await parking.written()
+    return disk, parking
+
+
+def test_a_large_state_is_written_once_and_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    append = MemoryFile.append
+    monkeypatch.setattr(
+        MemoryFile, "append", lambda file, data: (sizes.append(len(data)), append(file, data))
+    )
+
+    async def main() -> None:
+        disk, parking = await filled()
+        last = replace(LARGE, interim=False)
+        parking.add(last)
+        await parking.written()
+        assert max(sizes) <= SLICE_BYTES and sum(sizes) < len(DATA) + 1000
+        disk.crash()
+        again = Parking(disk)
+        assert (again.of(b"large"), again.of(b"small")) == ([last], [SMALL])
+        again.remove(b"large", 7)
+        await again.written()
+        assert disk.list("parked") == ["states.log"]
+
+    run(main())
+
+
+def test_a_damaged_file_is_kept_and_the_other_states_are_used(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        disk, _ = await filled()
+        disk.files["parked/1.state"][1000] ^= 1
+        again = Parking(disk)
+        assert again.names() == [b"small"] and "checksum of parked/1.state is wrong" in caplog.text
+        again.remove(b"small", 8)
+        await again.written()
+        assert disk.list("parked") == ["1.state.damaged", "states.log.damaged"]
+
+    run(main())
+
+
+def test_a_large_state_that_an_earlier_version_wrote_into_the_log_is_read_and_moved_out() -> None:
+    async def main() -> None:
+        disk, old = MemoryDisk(), ParkedState(b"large", 7, "a@h:1", DATA)
+        disk.open("parked/states.log", create=True).append(encode_parked(old))
+        parking = Parking(disk)
+        parking.add(SMALL)
+        await parking.written()
+        disk.crash()
+        assert Parking(disk).of(b"large") == [old] and disk.list("parked") == ["1.state", "states.log"]
+
+    run(main())

@@ -1,0 +1,350 @@
+"""A state that is too large for the store moves in parts, and is on some disk at each step of the move."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from quorate.consensus import OutcomeUnknown
+from quorate.core import QuorateError, Ref
+from quorate.registry import Name, Parked, Singleton, Singletons
+from quorate.registry.records.members import Member
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.routing import bulk
+from quorate.registry.routing.messages import BulkBegin, BulkPart, BulkReceived, StateReceived
+from quorate.registry.singletons.member_record import MemberRecord
+from quorate.registry.singletons.owner_store import OwnerStore
+from quorate.registry.singletons.runner_base import RunnerBase
+from tests.registry.support import MemoryDisk, MemoryFile, Singles
+from tests.support import run
+
+FILLER = bytes(range(256)) * (CHECKPOINT_BYTES // 256 + 1)
+State = tuple[int, bytes]
+
+
+class Heavy(Singleton[State]):
+    def take_over(self, state: State | None) -> None:
+        self.n, self.filler = state or (0, b"")
+
+    def hand_over(self) -> State:
+        return self.n, self.filler
+
+    def reconcile(self, parked: Parked[State]) -> None:
+        self.n += parked.state[0] - (parked.base[0] if parked.base else 0)
+
+    def add(self, by: int) -> int:
+        self.n += by
+        return self.n
+
+    def fill(self) -> None:
+        self.filler = FILLER
+
+    def is_filled(self) -> bool:
+        return self.filler == FILLER
+
+    async def shrink_and_save(self) -> None:
+        self.filler = b""
+        await self.checkpoint(self.hand_over())
+
+    def crash(self) -> None:
+        raise ValueError("as asked")
+
+
+class Nodes(Singles):
+    """`x` runs on a, with the checkpoint 1 and the large state 11. It is called from c."""
+
+    ref: Ref[Heavy]
+
+    def __init__(self, with_disks: str) -> None:
+        self.memory = {letter: MemoryDisk() for letter in with_disks}
+        super().__init__(disks=self.memory)
+        self.exports.export(Heavy)
+
+    async def call(self, method: Any, *args: object) -> Any:
+        return await self.soon(self.ref.within(90).call(method, *args))
+
+    async def move(self, letter: str) -> None:
+        await self["c"].move("x", self.full(letter))
+
+    async def moved(self, letter: str) -> None:
+        await self.move(letter)
+        await self.runs_on("x", letter)
+        await self.wait(3)
+
+    async def wait(self, seconds: int) -> None:
+        for _ in range(2 * seconds):
+            await self.clock.pass_time(0.5)
+
+    def lose_power(self, letter: str) -> None:
+        """The node that is left behind gets the old disk."""
+        self.kill(letter)
+        if letter in self.memory:
+            old, new = self.memory[letter], MemoryDisk()
+            new.durable, new.synced = old.durable, old.synced
+            new.crash()
+            new.durable = dict(new.files)
+            new.synced = {id(data): bytes(data) for data in new.files.values()}
+            self.memory[letter] = new
+
+    def copies(self) -> dict[str, int]:
+        counts = {
+            letter: sum(path.endswith(".state") for path in disk.files)
+            for letter, disk in self.memory.items()
+        }
+        return {letter: count for letter, count in counts.items() if count}
+
+
+@asynccontextmanager
+async def started(with_disks: str = "abc") -> AsyncIterator[Nodes]:
+    async with Nodes(with_disks) as nodes:
+        nodes.ref = await nodes.soon(nodes["c"].get(Name(Heavy, "x"), pin=nodes.full("a")))
+        await nodes.call(Heavy.add, 1)
+        await nodes.call(Heavy.shrink_and_save)
+        await nodes.call(Heavy.add, 10)
+        await nodes.call(Heavy.fill)
+        yield nodes
+
+
+def intercept(monkeypatch: pytest.MonkeyPatch, act: Callable[[Any, Callable[[], None]], object]) -> None:
+    """Call `act(item, deliver)` for each message about a singleton."""
+    read = Singletons.message_arrived
+    monkeypatch.setattr(
+        Singletons, "message_arrived", lambda self, name, item: act(item, lambda: read(self, name, item))
+    )
+
+
+def slow_disk(monkeypatch: pytest.MonkeyPatch, disk: MemoryDisk) -> asyncio.Event:
+    """The syncs of this disk wait for the event."""
+    sync, go = MemoryFile.sync, asyncio.Event()
+
+    async def slow(file: MemoryFile) -> None:
+        if file.disk is disk:
+            await go.wait()
+        await sync(file)
+
+    monkeypatch.setattr(MemoryFile, "sync", slow)
+    return go
+
+
+def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        seen: list[type] = []
+
+        def note(item: object, deliver: Callable[[], None]) -> None:
+            seen.append(type(item))
+            deliver()
+
+        intercept(monkeypatch, note)
+        async with started() as nodes:
+            go = slow_disk(monkeypatch, nodes.memory["b"])
+            await nodes.moved("b")
+            assert await nodes.call(Heavy.add, 100) == 111 and await nodes.call(Heavy.is_filled)
+            assert seen.count(BulkBegin) == 1
+            await nodes.wait(40)  # the source offers it meanwhile
+            assert nodes["a"].parked() == 1 and await nodes.call(Heavy.add, 0) == 111
+            go.set()
+            await nodes.until(lambda: nodes.copies() == {"b": 1}, 70, 1.0)
+            assert [nodes[letter].parked() for letter in "abc"] == [0, 0, 0]
+
+    run(main())
+
+
+@pytest.mark.parametrize("victims", ["a", "b", "ab"])
+@pytest.mark.parametrize("step", ["first move", "part", "received", "committed", "running", "on disk"])
+def test_a_state_that_has_moved_once_survives_a_loss_of_power_at_each_step_of_the_next_move(
+    step: str, victims: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            if step != "first move":
+                await nodes.moved("a")
+                await nodes.call(Heavy.add, 100)
+                reached, commit = asyncio.Event(), OwnerStore.commit
+                last = {"part": BulkPart, "received": StateReceived}.get(step)
+
+                async def committed(*args: Any) -> Any:
+                    await commit(*args)
+                    for letter in victims:
+                        nodes.lose_power(letter)
+                    reached.set()
+                    raise OutcomeUnknown("no reply")
+
+                with monkeypatch.context() as patch:
+                    intercept(patch, lambda item, deliver: reached.set() if type(item) is last else deliver())
+                    if step == "committed":
+                        patch.setattr(OwnerStore, "commit", committed)
+                    go = slow_disk(patch, nodes.memory["b"] if step == "running" else MemoryDisk())
+                    if step in ("running", "on disk"):
+                        await nodes.moved("b")
+                    else:
+                        await nodes.move("b")
+                        await nodes.until(reached.is_set)
+                    for letter in victims if step != "committed" else "":
+                        nodes.lose_power(letter)
+                    if "b" not in victims:
+                        go.set()
+            else:
+                for letter in victims:
+                    nodes.lose_power(letter)
+            await nodes.wait(8)
+            for letter in victims:
+                await nodes.open(letter)
+            await nodes.wait(25)
+            lost = step == "first move" or (step in ("part", "received") and "a" in victims)
+            assert await nodes.call(Heavy.add, 0) in ((11, 111) if lost else (111,))
+            assert await nodes.call(Heavy.is_filled)
+            assert nodes.copies() == {nodes.owner("x"): 1}
+
+    run(main())
+
+
+@pytest.mark.parametrize("with_disks", ["abc", "ac"])
+def test_a_singleton_that_crashes_begins_again_with_the_state_that_moved(with_disks: str) -> None:
+    async def main() -> None:
+        async with started(with_disks) as nodes:
+            await nodes.moved("b")
+            assert "a" not in nodes.copies()
+            for _ in range(2):
+                await nodes.call(Heavy.add, 100)
+                with pytest.raises(QuorateError):
+                    await nodes.call(Heavy.crash)
+                await nodes.wait(3)
+                assert await nodes.call(Heavy.add, 0) == 11 and await nodes.call(Heavy.is_filled)
+
+    run(main())
+
+
+@pytest.mark.parametrize("recorded", [True, False])
+@pytest.mark.parametrize("fault", ["killed", "cut off"])
+def test_the_state_counts_once_if_another_owner_was_used_meanwhile(
+    fault: str, recorded: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            with monkeypatch.context() as patch:
+                if not recorded:
+                    patch.setattr(OwnerStore, "record_held", lambda *args: asyncio.sleep(0))
+                await nodes.moved("b")
+            await nodes.call(Heavy.add, 100)
+            nodes.lose_power("b") if fault == "killed" else nodes.cut_off("b")
+            await nodes.wait(8)
+            assert await nodes.call(Heavy.add, 1000) == (1001 if recorded else 1011)
+            await nodes["c"].move("x", nodes.full(nodes.owner("x")))
+            await nodes.open("b") if fault == "killed" else nodes.heal("b")
+            await nodes.wait(25)
+            assert await nodes.call(Heavy.add, 0) == (1011 if fault == "killed" else 1111)
+            assert "b" not in nodes.copies()
+
+    run(main())
+
+
+@pytest.mark.parametrize("back_s", [0, 8])
+def test_the_state_never_replaces_a_later_checkpoint(back_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            await nodes.call(Heavy.add, 100)
+            monkeypatch.setattr(RunnerBase, "drop_interim", lambda *args: None)  # the node dies before
+            await nodes.call(Heavy.shrink_and_save)
+            nodes.lose_power("b")
+            assert nodes.copies() == {"b": 1}
+            await nodes.wait(back_s)
+            await nodes.open("b")
+            await nodes.wait(10)
+            assert await nodes.call(Heavy.add, 0) == 111 and nodes.copies() == {}
+
+    run(main())
+
+
+@pytest.mark.parametrize("then", ["killed", "checkpoint"])
+def test_the_state_follows_an_ownership_that_is_renewed(then: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            fence = nodes.fence("x")
+
+            async def unknown(*args: Any) -> Any:
+                await nodes.move("b")
+                raise OutcomeUnknown("no reply")
+
+            with monkeypatch.context() as patch:
+                patch.setattr(OwnerStore, "commit", unknown)
+                await nodes.move("a")
+                await nodes.until(lambda: nodes.fence("x") > fence)
+                await nodes.wait(5)
+            assert await nodes.call(Heavy.add, 100) == 111
+            if then == "checkpoint":
+                await nodes.call(Heavy.shrink_and_save)
+            nodes.lose_power("b")
+            await nodes.open("b")
+            await nodes.wait(15)
+            assert await nodes.call(Heavy.add, 0) == (11 if then == "killed" else 111)
+
+    run(main())
+
+
+@pytest.mark.parametrize("end", ["checkpoint", "removed"])
+def test_the_copy_is_deleted_when_it_is_obsolete(end: str) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            assert nodes.copies() == {"b": 1}
+            await (
+                nodes.call(Heavy.shrink_and_save)
+                if end == "checkpoint"
+                else nodes.soon(nodes["c"].remove("x"))
+            )
+            await nodes.wait(3)
+            assert [disk.files for disk in nodes.memory.values()] == [{}, {}, {}]
+
+    run(main())
+
+
+def test_a_slow_transfer_continues_beyond_the_time_limit_and_lets_other_calls_pass(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(bulk, "WINDOW_BYTES", bulk.PART_BYTES)
+
+    async def main() -> None:
+        async with started() as nodes:
+            other = await nodes.soon(nodes["a"].get(Name(Heavy, "other"), pin=nodes.full("b")))
+            held: list[Callable[[], None]] = []
+            intercept(
+                monkeypatch,
+                lambda item, deliver: held.append(deliver) if type(item) is BulkReceived else deliver(),
+            )
+            await nodes.move("b")
+            await nodes.until(lambda: bool(held))
+            waiting = asyncio.ensure_future(nodes.ref.within(90).call(Heavy.add, 0))
+            for part in range(1, 7):
+                await nodes.wait(3)
+                assert len(held) == 1 and nodes.owner("x") == "a", "one window is under way"
+                assert await nodes.soon(other.call(Heavy.add, 1)) == part
+                nodes["a"]._transport.submit(held.pop())
+            assert not waiting.done()
+            assert await nodes.soon(waiting) == 11, "without progress, the move is called off"
+            monkeypatch.undo()
+            nodes["a"]._transport.submit(held.pop())
+            await nodes.runs_on("x", "b")
+            assert await nodes.call(Heavy.is_filled)
+
+    run(main())
+
+
+def test_a_node_of_an_earlier_version_gets_the_state_as_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    member: Callable[[MemberRecord], Member] = MemberRecord._member
+    monkeypatch.setattr(MemberRecord, "_member", lambda self: replace(member(self), bulk=False))
+
+    async def main() -> None:
+        intercept(monkeypatch, lambda item, deliver: None if type(item) is BulkPart else deliver())
+        async with started() as nodes:
+            await nodes.moved("b")
+            assert await nodes.call(Heavy.is_filled)
+
+    run(main())
