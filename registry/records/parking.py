@@ -314,6 +314,7 @@ class Parking:
         """Write everything into a new file, which then replaces the old one."""
         self.close()
         disk.make_dir(DIRECTORY)
+        await disk.sync_dir()  # otherwise a loss of power may lose the whole directory
         await self._keep_damaged(disk)
         temporary = PATH + ".tmp"
         file = disk.open(temporary, create=True)

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.parking import ParkedState, Parking, encode_parked
 from quorate.registry.records.state_files import SLICE_BYTES
 from tests.registry.support import MemoryDisk, MemoryFile
@@ -26,9 +27,12 @@ async def filled() -> tuple[MemoryDisk, Parking]:
 def test_a_large_state_is_written_once_and_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
     append = MemoryFile.append
-    monkeypatch.setattr(
-        MemoryFile, "append", lambda file, data: (sizes.append(len(data)), append(file, data))
-    )
+
+    def counted(file: MemoryFile, data: bytes) -> None:
+        sizes.append(len(data))
+        append(file, data)
+
+    monkeypatch.setattr(MemoryFile, "append", counted)
 
     async def main() -> None:
         disk, parking = await filled()
@@ -70,3 +74,17 @@ def test_a_large_state_that_an_earlier_version_wrote_into_the_log_is_read_and_mo
         assert Parking(disk).of(b"large") == [old] and disk.list("parked") == ["1.state", "states.log"]
 
     run(main())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_directory_of_parked_states_survives_a_loss_of_power(seed: int) -> None:
+    async def main() -> None:
+        async with Simulation(seed=seed, nodes=1) as sim:
+            await sim.run_for(2)
+            parking = Parking(sim.disk("n1"))
+            parking.add(SMALL)
+            await parking.written()
+            sim.crash("n1")
+            assert Parking(sim.disk("n1")).names() == [b"small"]
+
+    simulate(main)
