@@ -62,6 +62,7 @@ class Nodes(Singles):
         self.memory = {letter: MemoryDisk() for letter in with_disks}
         super().__init__(disks=self.memory)
         self.exports.export(Heavy)
+        self.go = asyncio.Event()
 
     async def call(self, method: Any, *args: object) -> Any:
         return await self.soon(self.ref.within(90).call(method, *args))
@@ -89,6 +90,17 @@ class Nodes(Singles):
             new.synced = {id(data): bytes(data) for data in new.files.values()}
             self.memory[letter] = new
 
+    def slow_disk(self, monkeypatch: pytest.MonkeyPatch, letter: str) -> None:
+        """The syncs of this disk wait for `go`."""
+        sync, disk = MemoryFile.sync, self.memory[letter]
+
+        async def slow(file: MemoryFile) -> None:
+            if file.disk is disk:
+                await self.go.wait()
+            await sync(file)
+
+        monkeypatch.setattr(MemoryFile, "sync", slow)
+
     def copies(self) -> dict[str, int]:
         counts = {
             letter: sum(path.endswith(".state") for path in disk.files)
@@ -105,7 +117,10 @@ async def started(with_disks: str = "abc") -> AsyncIterator[Nodes]:
         await nodes.call(Heavy.shrink_and_save)
         await nodes.call(Heavy.add, 10)
         await nodes.call(Heavy.fill)
-        yield nodes
+        try:
+            yield nodes
+        finally:
+            nodes.go.set()
 
 
 def intercept(monkeypatch: pytest.MonkeyPatch, act: Callable[[Any, Callable[[], None]], object]) -> None:
@@ -114,19 +129,6 @@ def intercept(monkeypatch: pytest.MonkeyPatch, act: Callable[[Any, Callable[[], 
     monkeypatch.setattr(
         Singletons, "message_arrived", lambda self, name, item: act(item, lambda: read(self, name, item))
     )
-
-
-def slow_disk(monkeypatch: pytest.MonkeyPatch, disk: MemoryDisk) -> asyncio.Event:
-    """The syncs of this disk wait for the event."""
-    sync, go = MemoryFile.sync, asyncio.Event()
-
-    async def slow(file: MemoryFile) -> None:
-        if file.disk is disk:
-            await go.wait()
-        await sync(file)
-
-    monkeypatch.setattr(MemoryFile, "sync", slow)
-    return go
 
 
 def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it_once(
@@ -141,13 +143,13 @@ def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it
 
         intercept(monkeypatch, note)
         async with started() as nodes:
-            go = slow_disk(monkeypatch, nodes.memory["b"])
+            nodes.slow_disk(monkeypatch, "b")
             await nodes.moved("b")
             assert await nodes.call(Heavy.add, 100) == 111 and await nodes.call(Heavy.is_filled)
             assert seen.count(BulkBegin) == 1
             await nodes.wait(40)  # the source offers it meanwhile
             assert nodes["a"].parked() == 1 and await nodes.call(Heavy.add, 0) == 111
-            go.set()
+            nodes.go.set()
             await nodes.until(lambda: nodes.copies() == {"b": 1}, 70, 1.0)
             assert [nodes[letter].parked() for letter in "abc"] == [0, 0, 0]
 
@@ -179,7 +181,8 @@ def test_a_state_that_has_moved_once_survives_a_loss_of_power_at_each_step_of_th
                     intercept(patch, lambda item, deliver: reached.set() if type(item) is last else deliver())
                     if step == "committed":
                         patch.setattr(OwnerStore, "commit", committed)
-                    go = slow_disk(patch, nodes.memory["b"] if step == "running" else MemoryDisk())
+                    if step == "running":
+                        nodes.slow_disk(patch, "b")
                     if step in ("running", "on disk"):
                         await nodes.moved("b")
                     else:
@@ -187,8 +190,7 @@ def test_a_state_that_has_moved_once_survives_a_loss_of_power_at_each_step_of_th
                         await nodes.until(reached.is_set)
                     for letter in victims if step != "committed" else "":
                         nodes.lose_power(letter)
-                    if "b" not in victims:
-                        go.set()
+                    nodes.go.set()
             else:
                 for letter in victims:
                     nodes.lose_power(letter)
