@@ -144,8 +144,12 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
     no_link: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     instance.asked[missing.fence] = answer
     began, wait_s = clock.monotonic(), RETRY_S
-    limit = began + host.config.ask_s
-    while (left_s := limit - clock.monotonic()) > 0 and runner.gate(instance)():
+
+    def limit() -> float:
+        """A large state may take longer, while its parts keep arriving."""
+        return max(began, host.bulk.progress_at(missing.node)) + host.config.ask_s
+
+    while (left_s := limit() - clock.monotonic()) > 0 and runner.gate(instance)():
         if host.left_nothing(missing):
             return None
         member = host.directory.members.get(missing.node)

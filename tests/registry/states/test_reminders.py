@@ -149,6 +149,24 @@ def test_reminders_end_with_their_owner(entity: bool) -> None:
     simulate(main)
 
 
+def test_a_reminder_that_comes_due_while_an_entity_retires_does_not_start_it_again() -> None:
+    class Ticking(Alarm):
+        async def run(self) -> None:
+            await self.set_reminder(self.ring, every_s=1)
+
+        async def finish(self) -> None:
+            await asyncio.sleep(2)
+            await self.retire()
+
+    async def main() -> None:
+        async with cluster(Ticking) as sim:
+            await (await find(sim, Ticking, entity=True)).call(Alarm.finish)
+            await sim.run_for(5)
+            assert (Alarm.starts, Alarm.rang) == (["x"], [])
+
+    simulate(main)
+
+
 def test_many_reminders_that_are_due_together_all_run() -> None:
     async def main() -> None:
         async with cluster(Alarm) as sim:
