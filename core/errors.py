@@ -204,7 +204,9 @@ class LocalNameTaken(QuorateError):
 
 
 class LinkError(QuorateError):
-    """A connection to a peer could not be made."""
+    """A connection to a peer could not be made. If it was `refused`, nothing listens at that address."""
+
+    refused = False
 
 
 class CookieMismatch(LinkError):

@@ -445,6 +445,11 @@ class ProcessNode:
         """Whether signals can be sent to this start of a node. If there is no link, one is made, if possible."""
         return self._remote.reaches(node, creation)
 
+    def link_problem(self, node: str) -> LinkError | None:
+        """Why the last dial of a node has failed, if it has."""
+        problems = {} if self._links is None else self._links.problems()
+        return problems.get(str(NodeName.parse(node).address)) if problems else None
+
     async def connect(self, node: str, timeout_s: float = 5.0) -> None:
         """Keep a link to a node, and wait until it is up. Raises `LinkError` after `timeout_s`."""
         if self._links is None:
@@ -459,7 +464,7 @@ class ProcessNode:
                 while node not in self._remote.linked():
                     await up.wait()
         except TimeoutError:
-            problem = self._links.problems().get(str(NodeName.parse(node).address))
+            problem = self.link_problem(node)
             why = f" ({problem})" if problem is not None else ""
             raise LinkError(
                 f"no link to {node} within {timeout_s:g} s{why}; this node keeps trying"

@@ -64,7 +64,9 @@ class Abandoned(Exception):
 def connect_error(address: Address, error: Exception) -> LinkError:
     """Explain why no connection to `address` could be made."""
     if isinstance(error, ConnectionRefusedError):
-        return LinkError(f"nothing listens at {address}: the node is not running, or has another name")
+        problem = LinkError(f"nothing listens at {address}: the node is not running, or has another name")
+        problem.refused = True
+        return problem
     return LinkError(f"cannot connect to {address}: {getattr(error, 'strerror', None) or error}")
 
 

@@ -5,7 +5,6 @@ does `exec`. The proof is that the child has another parent, which happens only 
 exited. A process that is stopped, slow or cut off keeps its children.
 """
 
-import asyncio
 import os
 import select
 import signal
@@ -84,10 +83,6 @@ class WatchdogProcess:
         self._child.kill()
         self._close_pipe()
 
-    async def ended(self) -> None:
-        """Wait until the child has exited."""
-        await asyncio.to_thread(self._child.wait)
-
     def _close_pipe(self) -> None:
         os.close(self._reading)
         os.close(self._writing)
@@ -111,11 +106,19 @@ def last_line_of(parent: int) -> bytes | None:
         elif os.getppid() != parent:
             break
     give_up_at = time.monotonic() + EXIT_S
-    while os.getppid() == parent:
+    while os.getppid() == parent or (sys.platform != "linux" and _exists(parent)):  # a debugger may adopt it
         if time.monotonic() > give_up_at:
             return None
         time.sleep(0.001)
     return last
+
+
+def _exists(process: int) -> bool:
+    try:
+        os.kill(process, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
 
 
 def exit_after(seconds: float) -> None:

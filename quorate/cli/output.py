@@ -182,8 +182,12 @@ def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: boo
         notes = [f"moving to {assigned}"] if owner and assigned and owner != assigned else []
         notes += [f"pinned to {pin}"] if pin else []
         if item.get("error"):
-            attempts = f" ({item['failed_starts']} attempts)" if item["failed_starts"] else ""
-            notes.append(f"fails to start: {item['error']}{attempts}")
+            tries = item["failed_starts"]
+            notes.append(
+                f"fails to start: {item['error']} ({tries} attempts)"
+                if tries
+                else f"cannot start: {item['error']}"
+            )
         if item.get("cannot_move"):
             notes.append(f"cannot move: {item['cannot_move']}")
         rows.append([item.get("name"), owner or nowhere, item.get("fence") or "", ", ".join(notes)])

@@ -4,8 +4,8 @@ import logging
 
 from quorate.cluster_store import REPLICATED, StoreSetup
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.core import Clock, ConfigError, Runtime, Timer
-from quorate.core.runtime.watchdog_process import WatchdogProcess, can_be_watched
+from quorate.core import Clock, ConfigError, Runtime, Timer, sleep
+from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched
 
 from .testimony import Testimony, main
 
@@ -52,7 +52,9 @@ class WatchdogKeeper:
         process, self._process = self._process, None
         if process is not None:
             process.end()
-            await process.ended()
+            until = self._clock.monotonic() + EXIT_S
+            while process.exit_code() is None and self._clock.monotonic() < until:
+                await sleep(self._clock, 0.002)
 
     def _look(self) -> None:
         self._timer = self._clock.call_later(LOOK_S, self._look)

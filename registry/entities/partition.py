@@ -105,10 +105,8 @@ class Partition(Singleton[Left]):
         self._take(Passed(delivery.reminder.key, REMINDER, (delivery,), {}, delivery, ()))
 
     def _take(self, message: Passed) -> None:
-        if (
-            type(message.caller) is Due and not message.caller.current
-        ):  # it must not start an entity that has retired
-            message.reply(None)
+        if type(message.caller) is Due and not message.caller.current:
+            message.reply(None)  # it must not start an entity that has retired
             return
         opened = self._open or self._is_awaited(message.chain)
         if self._over or not (self.around.gate() and opened) or message.key in self._adopting:

@@ -157,7 +157,7 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
         reachable = there is not None and host.transport.reachable(there)
         if there is not None and reachable:
             runner.send(there, ParkedStateRequest(host.pid, missing.fence))
-            if not host.transport.linked(there):  # if making the link fails or takes long, the node is dead
+            if not host.transport.linked(there):  # if the dial is refused or takes long, the node is dead
                 instance.dialling = there, no_link
                 reachable = not no_link.done() and clock.monotonic() < began + LINK_S
         if not reachable and member is None and not await host.has_session(missing.node):
@@ -182,10 +182,11 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
 
 
 def host_down(runner: RunnerBase, host: Pid) -> None:
-    """There is no link to this host. If a request waits for one, it need not wait any longer."""
+    """There is no link to this host. If nothing listens there, a request need not wait for one any longer."""
     if runner.instance is not None and runner.instance.dialling is not None:
         dialled, no_link = runner.instance.dialling
-        if dialled == host and not no_link.done():
+        problem = runner.host.node.link_problem(host.node) if dialled == host else None
+        if problem is not None and problem.refused and not no_link.done():
             no_link.set_result(None)
 
 

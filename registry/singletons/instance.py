@@ -75,7 +75,7 @@ class Instance(HeldProcess):
         self.saving: bytes | None = None
         # Before it starts: pending requests for earlier states, by fence.
         self.asked: dict[int, asyncio.Future[ParkedStateOffer | None]] = {}
-        # While such a request waits for a link: its host, and a future that is done if the link cannot be made.
+        # While such a request waits for a link: its host, and a future that is done if the dial is refused.
         self.dialling: tuple[Pid, asyncio.Future[None]] | None = None
         self.holds: dict[int, None] = {}  # fences of earlier ownerships whose states it contains
         # What this owner has in common with a later one that also has them, until the store certainly knows that this one does.

@@ -213,6 +213,8 @@ class Singletons:
         """
         kind = await self._wants.exported(kind)
         await self._wants.add(encode_name(name), name, kind, {"where": where, "apart": apart}, None)
+        if (want := self._directory.wants.get(encode_name(name))) is not None and want.paused:
+            return "it is paused"
         if any(member.takes(kind, where) for member in self.members()):
             return None
         reasons = [(one.node, one.why_not(kind, where)) for one in self.members() if kind in one.exports]

@@ -118,6 +118,26 @@ def test_a_new_owner_waits_for_the_state_of_a_paused_node_that_it_has_no_link_wi
     simulate(main)
 
 
+@pytest.mark.parametrize("turns", range(3))
+def test_a_dial_that_is_reset_does_not_prove_that_a_node_is_dead(turns: int) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=5, members=2, exports=[Count]) as sim:
+            await place(sim, "n5", "n4")
+            sim.reset("n4", "n5")
+            await sim.run_for(0.5)
+            sim.link("n4", "n5").latency_s = sim.link("n5", "n4").latency_s = 0.005
+            for voter in sim.keepers:
+                sim.cut("n5", voter)
+            while not sim.node("n4").singletons.running():
+                await sim.run_for(0.005)
+            await sim.run_for(0.01 + 0.005 * turns)
+            assert sim.reset("n4", "n5")
+            ref = await sim.start("n4", sim.node("n4").singleton(COUNT))
+            assert await sim.start("n4", ref.call(Count.add)) == 2
+
+    simulate(main)
+
+
 @pytest.mark.parametrize("fault", ["pause", "isolate", "crash"])
 def test_only_a_death_is_testified_to(fault: str) -> None:
     async def main() -> None:
