@@ -293,7 +293,7 @@ class Node(ProcessNode):
         self._failure = asyncio.Event()
         if self._tune_gc and not self._gc_tuned:
             self._gc_tuned = True
-            COLLECTOR.tune()
+            COLLECTOR.tune(self._census)
             self._look_for_garbage()
         try:
             await self._open()
@@ -490,9 +490,13 @@ class Node(ProcessNode):
             self._own_disk.close()
         if self._gc_tuned:
             self._gc_tuned = False
-            COLLECTOR.restore()
+            COLLECTOR.restore(self._census)
             if self._garbage_timer is not None:
                 self._garbage_timer.cancel()
+
+    def _census(self) -> tuple[int, int]:
+        processes = 0 if self._kernel is None else len(self._kernel.cells)
+        return processes, 0 if self._store is None else self._store.status().keys
 
     def _look_for_garbage(self) -> None:
         COLLECTOR.look(self.runtime.clock.monotonic())

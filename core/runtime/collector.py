@@ -8,12 +8,16 @@ While a node is open, automatic collections examine only recent objects, which t
 `RECENT_LIMIT` of them are in use, these are set aside (`gc.freeze`). All objects are examined only when there are many more
 of them than the last time, or the process needs much more memory. Until then, a reference cycle that was set aside keeps its memory, files and sockets.
 
+Growth does not count as far as new processes and records explain it. Examining a million of them would take longer than
+a lease, and find nothing.
+
 The settings apply to the whole process, so all its nodes share `COLLECTOR`. The first node to open sets them, and the
 last one to close restores the previous values.
 """
 
 import gc
 import sys
+from collections.abc import Callable
 from math import inf
 from typing import Any
 
@@ -27,6 +31,12 @@ COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer t
 GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
 LEAST_GROWTH = 200_000  # the same, if they have turned out to be large, and mostly garbage
 GROWTH_BYTES = 1 << 30  # of the memory in use, because few blocks may be large
+PROCESS_BLOCKS = 60  # that a process explains; an entity with a small state takes about 25
+RECORD_BLOCKS = 10  # that a record of the store explains
+BLOCK_BYTES = 100  # that each of those blocks explains
+
+Census = Callable[[], tuple[int, int]]
+"""Returns how many processes a node has, and how many records in its copy of the store."""
 
 
 def peak_bytes() -> int:
@@ -41,30 +51,36 @@ def _blocks() -> int:
     return sys.getallocatedblocks() or gc.get_freeze_count()
 
 
+def _nothing() -> tuple[int, int]:
+    return 0, 0
+
+
 class Collector:
     """Changes how the process collects garbage while at least one node needs that."""
 
     def __init__(self) -> None:
-        self._nodes = 0
+        self._nodes: list[Census] = []
         self._before = gc.get_threshold()
         self._blocks = 0  # after all objects were last examined
         self._growth = 0  # in blocks, after which they are examined again
         self._peak_bytes = 0
+        self._explained = 0  # blocks, after all objects were last examined
+        self._most_explained = 0  # since then
         self._count_at = -inf
 
-    def tune(self) -> None:
+    def tune(self, census: Census = _nothing) -> None:
         """Change the settings. Each node calls this when it opens."""
-        if self._nodes == 0:
+        self._nodes.append(census)
+        if len(self._nodes) == 1:
             self._before = gc.get_threshold()
             gc.set_threshold(*THRESHOLDS)
             gc.callbacks.append(self._collected)
             self._set_aside()
-        self._nodes += 1
 
-    def restore(self) -> None:
+    def restore(self, census: Census = _nothing) -> None:
         """Restore the settings. Each node that called `tune` calls this when it has closed."""
-        self._nodes -= 1
-        if self._nodes == 0:
+        self._nodes.remove(census)
+        if not self._nodes:
             gc.callbacks.remove(self._collected)
             gc.unfreeze()
             if gc.get_threshold() == THRESHOLDS:  # unless the program has changed them
@@ -81,8 +97,12 @@ class Collector:
         if now < self._count_at:
             return
         self._count_at = now + COUNT_S
-        before, grown = self._blocks, _blocks() - self._blocks
-        if grown > self._growth or peak_bytes() > self._peak_bytes + max(self._peak_bytes, GROWTH_BYTES):
+        explained = self._explain()
+        self._most_explained = max(self._most_explained, explained)
+        before = self._blocks + max(0, explained - self._explained)
+        before_bytes = self._peak_bytes + BLOCK_BYTES * (self._most_explained - self._explained)
+        grown = _blocks() - before
+        if grown > self._growth or peak_bytes() > before_bytes + max(self._peak_bytes, GROWTH_BYTES):
             growth = max(LEAST_GROWTH, min(grown, self._growth))
             gc.unfreeze()
             gc.collect()
@@ -91,10 +111,16 @@ class Collector:
             if mostly_garbage:  # let no more than that pile up again
                 self._growth = growth
 
+    def _explain(self) -> int:
+        """The number of blocks that the processes and records of all nodes explain."""
+        counts = [census() for census in self._nodes]
+        return sum(PROCESS_BLOCKS * processes + RECORD_BLOCKS * records for processes, records in counts)
+
     def _set_aside(self) -> None:
         gc.freeze()
         gc.collect()  # it finds none, so Python does not wait until there are a quarter more than before
         self._blocks, self._peak_bytes = _blocks(), peak_bytes()
+        self._explained = self._most_explained = self._explain()
         self._growth = max(self._blocks, GROWTH)
 
     def _collected(self, phase: str, info: dict[str, Any]) -> None:

@@ -115,6 +115,29 @@ def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch
     assert gc.get_freeze_count() == 0
 
 
+@pytest.mark.parametrize(("processes", "records"), [(300_000, 0), (0, 2_000_000)])
+def test_growth_that_processes_and_records_explain_is_no_reason_to_examine_everything(
+    monkeypatch: pytest.MonkeyPatch, processes: int, records: int
+) -> None:
+    counts, blocks = [(0, 0)], [0]
+    monkeypatch.setattr("sys.getallocatedblocks", lambda: 1 + blocks[0])
+    monkeypatch.setattr("quorate.core.runtime.collector.peak_bytes", lambda: 100 * blocks[0])
+    collector, census = Collector(), lambda: counts[0]
+    collector.tune(census)
+    try:
+        gone = weakref.ref(old := Link())
+        gc.freeze()
+        del old
+        counts[0], blocks[0] = (processes, records), 15_000_000
+        collector.look(0.0)
+        assert gone() is not None
+        blocks[0] *= 2
+        collector.look(COUNT_S)
+        assert gone() is None
+    finally:
+        collector.restore(census)
+
+
 def replace_all(objects: list[list[int]]) -> None:
     """Free one object for each new one, so that Python sees no reason to collect."""
     for number in range(len(objects)):
