@@ -28,9 +28,11 @@ def encode(key: Key) -> bytes:
 
 def hash64(key: Key) -> int:
     """The position of a key on the ring: an integer in [0, 2**64)."""
-    if type(key) is str:  # a shortcut for the usual case
+    if type(key) is str:  # shortcuts for the usual cases
         text = key.encode("utf-8")
         return xxhash.xxh3_64_intdigest(b"s%d:%s" % (len(text), text))
+    if type(key) is bytes:
+        return xxhash.xxh3_64_intdigest(b"b%d:%s" % (len(key), key))
     return xxhash.xxh3_64_intdigest(encode(key))
 
 

@@ -152,13 +152,12 @@ class ServerCell(Cell):
             if system_tasks:
                 concurrent = optional is None or not optional.running or system_tasks[0].concurrent
                 return system_tasks if concurrent else None
-            if not control.may_handle():
-                return None
         waiting = self.urgent or self.mailbox
-        if waiting:
-            held_up = optional is not None and optional.starting and not self._is_reentrant(waiting[0])
-            return None if held_up else waiting
-        return optional.timed_out if optional is not None and optional.timed_out else None
+        if not waiting:
+            waiting = optional.timed_out if optional is not None else None
+        elif optional is not None and optional.starting and not self._is_reentrant(waiting[0]):
+            return None
+        return waiting if waiting and (control is None or control.may_handle()) else None
 
     def _is_reentrant(self, item: object) -> bool:
         return type(item) is Request and item.method in self.server._quorate_reentrant

@@ -255,7 +255,7 @@ class Codec:
             data = self._pack(value)
         except Exception as error:  # the user's attributes and time zones may raise anything
             raise self._explain(value, what, error, failed) from error
-        if not limited:
+        if not limited or (len(data) <= self._elements_limit and len(data) <= self.limit_bytes):
             return data
         have, them = ("have", "them") if what.endswith("s") else ("has", "it")
         if len(data) > self.limit_bytes:

@@ -34,6 +34,14 @@ class Pid:
         _set_creation(self, creation)
         _set_serial(self, serial)
 
+    def __eq__(self, other: object) -> bool:  # the generated one builds two tuples
+        if type(other) is not Pid:
+            return NotImplemented
+        return self.serial == other.serial and self.creation == other.creation and self.node == other.node
+
+    def __hash__(self) -> int:
+        return hash((self.node, self.creation, self.serial))
+
     def __str__(self) -> str:
         return f"<{self.node}/{self.creation}.{self.serial}>"
 

@@ -258,7 +258,7 @@ _CALL_KINDS, _PLAIN_KINDS, _ANSWER_KINDS = (
 
 def _from_plain(plain: Any) -> SingletonMessage:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
-    kinds = [type(part) for part in plain] if type(plain) is list else []
+    kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
     if kinds == _ANSWER_KINDS and form == _ANSWER:
         return SingletonMessage(plain[0], CallAnswer(*plain[2:]))
@@ -302,5 +302,5 @@ def unpack_content(codec: Codec, content: object) -> Call | Plain:
         return Call(content.method, tuple(args), kwargs, content.chain)
     if isinstance(content, PackedPlain):
         return Plain(codec.decode(content.message))
-    assert isinstance(content, Call | Plain)
+    assert isinstance(content, (Call, Plain))
     return content

@@ -83,7 +83,7 @@ class SingletonRef(Ref[S_co]):
     __slots__ = ("name",)
 
     def __init__(self, proxy: Ref[S_co], name: bytes) -> None:
-        super().__init__(proxy._kernel, proxy.pid, proxy._timeout_s)
+        self._kernel, self.pid, self._timeout_s = proxy._kernel, proxy.pid, proxy._timeout_s
         self.name = name
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
@@ -151,7 +151,7 @@ class EntityRef(SingletonRef[S_co]):
 
     def within(self, timeout_s: float | None) -> "EntityRef[S_co]":
         """See `Ref.within`."""
-        return EntityRef(super().within(timeout_s), self.name, self.key)
+        return EntityRef(Ref.within(self, timeout_s), self.name, self.key)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, EntityRef) and (self.pid, self.key) == (other.pid, other.key)
@@ -171,10 +171,6 @@ class PendingMessage:
     def __init__(self, content: object, request: Request | None) -> None:
         self.content = content
         self.request = request
-
-    @property
-    def call(self) -> bool:
-        return self.request is not None
 
     def fail(self, error: CallError) -> None:
         if self.request is not None:
@@ -245,9 +241,9 @@ class SingletonProxy:
             pending = PendingMessage(Plain(message), None)
         owner = self.route.label
         if (
-            self.route.phase is Phase.DIRECT
-            and owner is not None
+            owner is not None
             and owner.host.node != self.router.node.name
+            and self.route.phase is Phase.DIRECT
         ):
             pending.content = pack_content(self.router.codec, pending.content)
         self.router.transport.submit(self._route_message, pending)
@@ -256,12 +252,16 @@ class SingletonProxy:
 
     def _route_message(self, pending: PendingMessage) -> None:
         self.report_lost_links()
-        self.perform(self.route.send(pending, call=pending.call))
+        effects = self.route.send(pending, call=pending.request is not None)
+        if effects and type(effects[0]) is Send:  # the usual case, which changes nothing else
+            self._send(effects[0])
+        else:
+            self.perform(effects)
 
     def report_lost_links(self) -> None:
         """Notify the route of links that were lost. This must come before any other event, but need not be at once."""
-        lost, owner = self.router.lost_links.take(self.name), self.route.label
-        if owner is not None and owner.host in lost:
+        lost = self.router.lost_links.take(self.name)
+        if lost and (owner := self.route.label) is not None and owner.host in lost:
             self.perform(self.route.host_down(owner.host))
 
     def message_arrived(self, item: object) -> None:
@@ -349,11 +349,10 @@ class SingletonProxy:
     def _send(self, effect: Send) -> None:
         pending = effect.message.body
         assert isinstance(pending, PendingMessage)
-        message = RoutedMessage(effect.message.sequence, pending.content, pending.call)
+        message = RoutedMessage(effect.message.sequence, pending.content, effect.message.call)
+        transport = self.router.transport
         try:
-            self.router.transport.send(
-                effect.owner.host, self.name, Envelope(self.router.transport.pid, effect.owner.fence, message)
-            )
+            transport.send(effect.owner.host, self.name, Envelope(transport.pid, effect.owner.fence, message))
         except (EncodeError, TooLarge) as error:
             log.error(
                 "a message to the singleton %r was not sent to %s: %s",

@@ -131,7 +131,7 @@ class SingletonTransport:
             self.submit(self._reader.message_arrived, name, item)
             return
         message = SingletonMessage(name, self._packed(item))
-        if isinstance(item, REPLIES) and (to.node in self._unlinked or not self.linked(to)):
+        if isinstance(item, REPLIES) and (to.node in self._unlinked or not self._node.is_linked(to.node)):
             self._keep(to, message)
         else:
             self._send(to, message)
@@ -153,7 +153,7 @@ class SingletonTransport:
                 self.submit(self._reader.host_down, host)
 
     def _send(self, to: Pid, message: SingletonMessage) -> None:
-        if not self.reachable(to):
+        if not self._node.reaches(to.node, to.creation):
             self.submit(self._reader.not_sent, to, message.name)
             return
         self.watch(to)

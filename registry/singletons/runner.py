@@ -120,10 +120,11 @@ class SingletonRunner(RunnerBase):
 
     def message_arrived(self, item: object) -> None:
         """Handle a message from a router or another host."""
+        if isinstance(item, (Envelope, Flush)):
+            self.perform(self.delivery.arrived(item))
+            return
         now = self.host.now()
         match item:
-            case Envelope() | Flush():
-                self.perform(self.delivery.arrived(item))
             case StateTransfer():
                 handoff.receive(self, item)
             case StateReceived(session=0):

@@ -52,10 +52,8 @@ from quorate.registry.records.members import (
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus
-from quorate.registry.routing.delivery_machine import Bounce, Flushed, Lost
-from quorate.registry.routing.messages import CallAnswer
 from quorate.registry.routing.router import Router
-from quorate.registry.routing.transport import SingletonTransport
+from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 
@@ -245,7 +243,8 @@ class Singletons:
             raise NotASingleton(
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )
-        name, encoded = encode_name(self.partition_of(kind, key)), encode_name(key)
+        encoded = encode_name(key)
+        name = encode_name(partition_of(self._node.exports.known_as(kind), encoded))
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)
 
@@ -456,7 +455,7 @@ class Singletons:
     # Events from the parts (see `Reader` and `DirectoryListener`)
 
     def message_arrived(self, name: bytes, item: object) -> None:
-        if isinstance(item, Bounce | Flushed | Lost | CallAnswer):
+        if isinstance(item, REPLIES):
             self._router.message_arrived(name, item)
             return
         try:
