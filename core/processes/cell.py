@@ -62,18 +62,18 @@ class Gate:
     `lasts_s()` returns for how many more seconds no other process can act in its place.
     """
 
-    __slots__ = ("_check", "_label", "lasts_s")
+    __slots__ = ("_check", "_pid", "lasts_s")
 
-    def __init__(self, check: Callable[[], bool], label: str, lasts_s: Callable[[], float] = always) -> None:
+    def __init__(self, check: Callable[[], bool], pid: Pid, lasts_s: Callable[[], float] = always) -> None:
         self._check = check
-        self._label = label
+        self._pid = pid
         self.lasts_s = lasts_s
 
     def is_open(self) -> bool:
         try:
             return bool(self._check())
         except Exception:
-            log.exception("the check whether %s may still run has failed, so it is not resumed", self._label)
+            log.exception("the check whether %s may still run has failed, so it is not resumed", self._pid)
             return False
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol, TypeVar, overload
 
-from quorate.core.errors import CallError
+from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
@@ -97,6 +97,7 @@ class ProcessControl:
         "dependents",
         "kept",
         "observer",
+        "on_exit",
         "used",
     )
 
@@ -104,13 +105,15 @@ class ProcessControl:
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
         self.kept = False  # in use outside the process, so it must not be dropped
         self.observer: Observer | None = None
+        self.on_exit: Callable[[object], object] | None = None
+        """Called with the reason when the process is dead. It is for one owner, and much smaller than a monitor."""
         self.used = False  # the process has started to handle a message
         self._cell = cell
         self._suspended = False
         self._held = False
         self._lasts_s = always  # of the last gate
         self._redirect: Pid | RemoteName | None = None
-        self._system_tasks: deque[SystemTask] = deque()
+        self._system_tasks: deque[SystemTask] | None = None  # even an empty deque is large
         self._ended: CallError | None = None
 
     @property
@@ -134,7 +137,7 @@ class ProcessControl:
         cell = self._cell
         if cell.gate is not None:
             self._lasts_s = cell.gate.lasts_s
-        cell.gate = None if gate is None else Gate(gate, cell.describe(), self._lasts_s)
+        cell.gate = None if gate is None else Gate(gate, cell.pid, self._lasts_s)
         self._wake()
 
     def gate_open(self) -> bool:
@@ -275,6 +278,8 @@ class ProcessControl:
         if self._ended is not None:
             raise self._ended
         errand = SystemTask(function, self._cell.kernel.loop.create_future(), concurrent=concurrent)
+        if self._system_tasks is None:
+            self._system_tasks = deque()
         self._system_tasks.append(errand)
         self._wake()
         return errand.done
@@ -309,7 +314,8 @@ class ProcessControl:
         system_tasks = self._system_tasks
         while system_tasks and system_tasks[0].done.done():
             system_tasks.popleft()
-        return system_tasks or None
+        self._system_tasks = system_tasks or None
+        return self._system_tasks
 
     def redirected(self, message: object) -> bool:
         """Forward a message that has just arrived, if the process is redirected. Returns whether it was."""
@@ -318,13 +324,16 @@ class ProcessControl:
         self._cell.kernel.forward(self._redirect, message)
         return True
 
-    def close(self, error: CallError) -> None:
+    def close(self, error: CalleeExited) -> None:
         """The process has exited."""
         self._ended = error
         while self._system_tasks:
             self._system_tasks.popleft().fail(error)
         if self.dependents is not None:
             self.dependents.close()
+        on_exit, self.on_exit = self.on_exit, None
+        if on_exit is not None:
+            self._cell.kernel.signal(Context().run, on_exit, error.reason)
         self._cell.kernel.loop.call_soon(self._let_go, context=Context())
 
     def _let_go(self) -> None:

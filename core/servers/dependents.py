@@ -46,6 +46,7 @@ class Dependents:
         "_lasts_s",
         "_over",
         "_owner",
+        "_pid",
         "_processes",
         "_stopped",
         "_tasks",
@@ -60,7 +61,7 @@ class Dependents:
         self._gate = gate
         self._gate_now = gate  # the gate of tasks and processes created from now on
         self._lasts_s = lasts_s  # for how many more seconds no other process can act in place of this one
-        self._label = owner.describe()
+        self._pid, self._label = owner.pid, owner.label
         self._tasks: dict[asyncio.Task[Any], DependentSteps] = {}  # in the order in which they were created
         self._processes: dict[Cell, None] = {}
         self._over: asyncio.Future[None] | None = None  # resolved when no dependent is left
@@ -143,7 +144,7 @@ class Dependents:
     def adopt(self, cell: Cell) -> None:
         """Add a process that was just created."""
         kernel = self._kernel
-        cell.set_gate(Gate(self._gate_now, cell.describe(), self._lasts_s))
+        cell.set_gate(Gate(self._gate_now, cell.pid, self._lasts_s))
         self._processes[cell] = None
         self.used = True
         kernel.add_monitor(
@@ -197,7 +198,8 @@ class Dependents:
         deadline_s = self._kernel.config.exit_deadline_s
         if not overdue:
             log.info(
-                "%s may already run on another node, so its %d remaining tasks and processes were abandoned",
+                "%s (%s) may already run on another node, so its %d remaining tasks and processes were abandoned",
+                self._pid,
                 self._label,
                 len(self),
             )
@@ -205,8 +207,9 @@ class Dependents:
         for task, steps in tasks.items():
             if overdue:
                 log.warning(
-                    "%s, a task of %s, did not finish within %g s, so it was abandoned",
+                    "%s, a task of %s (%s), did not finish within %g s, so it was abandoned",
                     task.get_name(),
+                    self._pid,
                     self._label,
                     deadline_s,
                 )
@@ -305,7 +308,7 @@ def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) ->
     """
     kernel = cell.kernel
     dependents = Dependents(cell, gate, lasts_s)
-    cell.set_gate(Gate(gate, cell.describe(), lasts_s))
+    cell.set_gate(Gate(gate, cell.pid, lasts_s))
     cell.context.run(DEPENDENTS.set, dependents)
     factory = kernel.loop.get_task_factory()
     if not isinstance(factory, TaskFactory):  # not installed yet, or replaced by the program

@@ -2,8 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Protocol
 
 from quorate.core import Caller, NoProcess, Pid, Ref, Request
 from quorate.registry.errors import ClaimLost
@@ -58,14 +58,25 @@ class Passed:
             self.caller.fail(error)
 
 
+class Keeper(Protocol):
+    """The partition, as its entities see it."""
+
+    def entity_retired(self, entity: "Activation") -> None: ...
+
+    def entity_exited(self, entity: "Activation", reason: object) -> None: ...
+
+
 class Activation(HeldProcess):
-    """See the module. Its partition changes it. It provides the services that a `Singleton` needs from its host."""
+    """See the module. Its partition changes it. It provides the services that a `Singleton` needs from its host.
+
+    A node may have hundreds of thousands, so each has few objects for the garbage collector.
+    """
 
     __slots__ = (
         "_around",
         "_checkpoints",
         "_has_mailbox",
-        "_on_retired",
+        "_keeper",
         "begun",
         "ending",
         "fence",
@@ -83,10 +94,10 @@ class Activation(HeldProcess):
         checkpoints: Checkpoints,
         fence: int,
         key: bytes,
-        on_retired: Callable[["Activation"], None],
+        keeper: Keeper,
     ) -> None:
         super().__init__()
-        self._on_retired = on_retired
+        self._keeper = keeper
         self.refuses = False  # it has retired in `take_over`
         self._around = around
         self._checkpoints = checkpoints
@@ -124,6 +135,10 @@ class Activation(HeldProcess):
         request = Request(message.method, message.args, message.kwargs, message, message.chain)
         self._around.node.kernel.request(pid, request)
 
+    def exited(self, reason: object) -> None:
+        """Its process is dead."""
+        self._keeper.entity_exited(self, reason)
+
     def rests(self) -> bool:
         """Whether it has nothing to do, and has started nothing that goes on."""
         control = self.control
@@ -160,14 +175,16 @@ class Activation(HeldProcess):
         if not self.retired:
             await self.delete(self._erase)
             self.refuses = not self.begun
-            self._on_retired(self)
+            self._keeper.entity_retired(self)
 
     async def _erase(self) -> None:
         """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
-        assert self.server is not None
+        server = self.server
+        if server is None:  # it has exited
+            raise ClaimLost(self.term, self.fence)
         await self._checkpoints.save(self.key, self.saved, None)
         # Both go on if the process exits meanwhile.
-        for pending in (self.server._quorate_erase(), self._around.reminders.cancel(self.key, None)):
+        for pending in (server._quorate_erase(), self._around.reminders.cancel(self.key, None)):
             if pending is not None:
                 await pending.result()
 

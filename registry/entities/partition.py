@@ -2,7 +2,7 @@
 
 The cluster owns, moves and fences a partition as it does any singleton, so all entities in it have one owner at a time. The
 partition starts an entity for its first message, and passes all messages on. It stops an entity that is idle, and all of them
-before it moves.
+before it moves. The partitions of a class on one node share its `running_limit` equally.
 
 The state of an entity is either in its process or in the store. It is saved before the process is stopped. Only if the store does
 not take it, it stays with the partition (`Left`), until the next owner saves it. If somebody has changed the entity since, it is
@@ -24,7 +24,6 @@ from quorate.core import (
     CalleeExited,
     Caller,
     CallerError,
-    Down,
     EncodeError,
     Exit,
     Pid,
@@ -55,6 +54,7 @@ RETIRED = "retired"
 LOOK_S = 10.0  # between two searches for idle entities, at most
 LEAST_LOOK_S = 0.1
 STOPPED_AT_ONCE = 50
+STOPPED_FOR_ONE = 2  # that starts beyond the limit: more than one, because some may be busy
 SAVED_AT_ONCE = 50
 SOON_S = 0.02  # how often to look whether something has ended
 RETRY_S = 0.2
@@ -86,6 +86,7 @@ class Partition(Singleton[Left]):
     def belongs_to(self, around: Surroundings) -> None:
         """Called before everything else."""
         self.around = around
+        around.siblings.add(self)
         self.checkpoints = Checkpoints(
             around.store, around.groups, around.name, around.session, lambda: self.fence, around.may_lack
         )
@@ -95,7 +96,9 @@ class Partition(Singleton[Left]):
     def accept(self, request: Request) -> bool:
         """Take a message for an entity. Returns False if it is none."""
         match request.args:
-            case (bytes(key), str(method), (tuple() | list()) as args, dict(kwargs)) if request.caller:
+            case (bytes() as key, str() as method, (tuple() | list()) as args, dict() as kwargs) if (
+                request.caller
+            ):
                 self._take(Passed(key, method, tuple(args), kwargs, request.caller, request.chain))
                 return True
         return False
@@ -117,7 +120,8 @@ class Partition(Singleton[Left]):
             self._active[message.key] = entity
             entity.accept(message)
         else:
-            entity = Activation(self.around, self.checkpoints, self.fence, message.key, self._retired)
+            self._make_room()
+            entity = Activation(self.around, self.checkpoints, self.fence, message.key, self)
             self._active[message.key] = entity
             entity.accept(message)
             self._start(entity)
@@ -151,7 +155,7 @@ class Partition(Singleton[Left]):
             return
         entity.server, entity.control = server, control
         server.name, server.fence, server._quorate_keeper = entity.term, self.fence, entity
-        around.node.watch(control.pid, partial(self._down, entity))
+        control.on_exit = entity.exited
         if self._timer is None and around.kind.idle_after_s is not None:
             self._timer = around.clock.call_later(self._look_s(around.kind.idle_after_s), self._look)
         if not around.kind._quorate_starts_plainly:
@@ -197,20 +201,21 @@ class Partition(Singleton[Left]):
             message.entity = None
             message.fail(DoesNotStart(f"{text}; the call was not handled"))
 
-    def _down(self, entity: Activation, down: Down) -> None:
+    def entity_exited(self, entity: Activation, reason: object) -> None:
         """The process of an entity is dead. It is over when everything that it has started is, too."""
         if entity.control is not None and entity.control.dependents:
-            self.around.task(self._last_down(entity, down))
+            self.around.task(self._last_down(entity, reason))
         else:
-            self._gone(entity, down)
+            self._gone(entity, reason)
 
-    async def _last_down(self, entity: Activation, down: Down) -> None:
+    async def _last_down(self, entity: Activation, reason: object) -> None:
         if entity.control is not None and entity.control.dependents is not None:
             await entity.control.dependents.ended()
-        self._gone(entity, down)
+        self._gone(entity, reason)
 
-    def _gone(self, entity: Activation, down: Down) -> None:
+    def _gone(self, entity: Activation, reason: object) -> None:
         """Nothing is left of an entity. Messages that wait start it again, unless they would always find it exiting."""
+        entity.server = None  # which refers to it, so only the garbage collector could free both
         if self._active.get(entity.key) is not entity:
             return
         del self._active[entity.key]
@@ -220,7 +225,7 @@ class Partition(Singleton[Left]):
         elif entity.begun or entity.ending or self._over or not self.around.gate():
             self._take_again(entity.take_unbegun())
         else:
-            self._not_started(entity, down.reason)
+            self._not_started(entity, reason)
 
     # Stopping
 
@@ -235,15 +240,26 @@ class Partition(Singleton[Left]):
         now = clock.monotonic()
         oldest = list(islice(self._active.values(), STOPPED_AT_ONCE))
         idle = [entity for entity in oldest if entity.used_at <= now - idle_s]
-        for entity in idle:  # if they are not at rest, they are looked at again later
-            self._active[entity.key] = self._active.pop(entity.key)
-            entity.used_at = now
-        self.around.backlog.add(self._stop_idle, idle)
+        self._stop_if_idle(idle)
         if self._active:
             wait_s = self._look_s(idle_s) if len(idle) < STOPPED_AT_ONCE else LEAST_LOOK_S
             self._timer = clock.call_later(wait_s, self._look)
 
-    def _retired(self, entity: Activation) -> None:
+    def _make_room(self) -> None:
+        """If this partition has its share of the node's limit, stop the entities that were used least recently."""
+        kind, partitions = self.around.kind, len(self.around.siblings)
+        if len(self._active) * partitions >= kind.running_limit and kind.idle_after_s is not None:
+            self._stop_if_idle(list(islice(self._active.values(), STOPPED_FOR_ONE)))
+
+    def _stop_if_idle(self, entities: list[Activation]) -> None:
+        now = self.around.clock.monotonic()
+        for entity in entities:  # if they are not at rest, they are looked at again later
+            self._active[entity.key] = self._active.pop(entity.key)
+            entity.used_at = now
+        self.around.backlog.add(self._stop_idle, entities)
+
+    def entity_retired(self, entity: Activation) -> None:
+        """An entity has deleted its state."""
         self.around.task(self._stop_retired(entity))
 
     async def _stop_retired(self, entity: Activation) -> None:
@@ -332,9 +348,8 @@ class Partition(Singleton[Left]):
             await entity.break_off(around.node, around.gate, hold_s)
         if not entity.begun or entity.retired:
             return Handed(None, b"")
-        what = f"the result of hand_over of {self._name(entity)}"
         handed = await entity.hand_over(
-            around.pacer, lambda: limit_s, lambda state: around.encode_state(state, what)
+            around.pacer, lambda: limit_s, lambda state: around.encode_state(state, "the result of hand_over")
         )
         return Handed(None, b"") if entity.retired else handed
 
@@ -511,6 +526,7 @@ class Partition(Singleton[Left]):
     async def ended(self) -> None:
         """The partition has exited: stop its entities, and wait until nothing is left of them."""
         self._over = True
+        self.around.siblings.discard(self)
         if self._timer is not None:
             self._timer.cancel()
         while self._active:

@@ -130,6 +130,9 @@ class Singleton(GenServer, Generic[State]):
     idle_after_s: ClassVar[float | None] = 300.0
     """An entity of this class is stopped after so many seconds without a message, if it has started nothing that goes on. None: never."""
 
+    running_limit: ClassVar[int] = 100_000
+    """With about so many running entities of this class on a node, idle ones are stopped early, unless `idle_after_s` is None."""
+
     state_version: ClassVar[int] = 0
     """Raise it when the form of the state changes, and define `upgrade(self, old: Versioned)`, which returns the new state.
 

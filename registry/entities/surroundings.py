@@ -31,6 +31,7 @@ class Surroundings:
     lasts_s: Callable[[], float]
     patience_s: Callable[[], float]
     park_s: float
+    siblings: set[object]  # the partitions of this class that run on the node
     backlog: Backlog
     pacer: Pacer
     task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]

@@ -75,6 +75,7 @@ class HostContext:
         self.ref = ref
         self.entity_ref = entity_ref
         self.entity_backlog = Backlog(self.clock)  # of entities to stop
+        self.partitions: dict[type, set[object]] = {}  # that run here, by the class of their entities
         self.pacer = Pacer(node, self.entity_backlog)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that do not have them on disk yet."""

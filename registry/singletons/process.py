@@ -89,6 +89,7 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
                 lasts_s,
                 runner.patience_s,
                 host.config.park_s,
+                host.partitions.setdefault(kind, set()),
                 host.entity_backlog,
                 host.pacer,
                 host.transport.task,

@@ -1,11 +1,13 @@
-"""A node with very many entities stops. The time limits and the numbers are scaled down by the same factor."""
+"""A node with very many entities. The time limits and the numbers are scaled down by the same factor."""
 
 import asyncio
+import gc
 from functools import partial
 
 import pytest
 
 from quorate import ProcessConfig, Singleton
+from quorate.core import sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
 from quorate.registry.records import keys
@@ -27,6 +29,17 @@ class Tally(Singleton[int]):
         return self.count
 
 
+class Few(Tally):
+    running_limit = 24
+
+    def process_id(self) -> int:
+        return self.pid.serial
+
+
+class Brief(Tally):
+    idle_after_s = 1.0
+
+
 @pytest.mark.slow
 def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "HostConfig", partial(HostConfig, park_s=5 / FACTOR))
@@ -42,5 +55,53 @@ def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pyte
                 assert set(await asyncio.gather(*calls)) == {count}
                 sim.slow("n1", 3)
                 await sim.stop("n1", drain_s=None)
+
+    simulate(main)
+
+
+def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collector(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+    count = 200
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[Brief]) as sim:
+            node = await sim.up("n1")
+            await node.entity(Brief, "first").within(60).call(Brief.add)
+            gc.unfreeze()
+            gc.collect()
+            before = len(gc.get_objects())
+            for key in range(count):
+                await node.entity(Brief, key).call(Brief.add)
+            gc.collect()
+            assert len(gc.get_objects()) - before < 18 * count
+            gc.disable()
+            try:
+                await sleep(node.runtime.clock, 5.0)
+                assert not [one for one in gc.get_objects() if type(one) is Brief and one.fence]
+            finally:
+                gc.enable()
+
+    simulate(main)
+
+
+def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_stop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(keys, "PARTITIONS", 4)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[Few]) as sim:
+            node = await sim.up("n1")
+            busy = node.entity(Few, "busy").within(60)
+            first = await busy.call(Few.process_id)
+            before = len(node.kernel.cells)
+            for count in (1, 2):
+                for key in range(5 * Few.running_limit):
+                    assert await node.entity(Few, key).within(60).call(Few.add) == count
+                    assert await busy.call(Few.process_id) == first
+                    await sleep(node.runtime.clock, 0.02)
+                assert Few.running_limit / 2 < len(node.kernel.cells) - before <= Few.running_limit + 2 * 4
 
     simulate(main)
