@@ -4,6 +4,9 @@ import asyncio
 import json
 import os
 import shutil
+import subprocess
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 PROGRAM = r"""
 Peers = ['b@127.0.0.1', 'c@127.0.0.1'],
@@ -29,6 +32,28 @@ io:format("{\"register_1\":~s,\"register_64\":~s,\"peek\":~s}~n", [Show(Register
 [rpc:cast(P, init, stop, []) || P <- Peers], init:stop().
 """
 
+SERVERS = r"""
+-module(cell).
+-export([main/3, init/1, handle_call/3]).
+init(_) -> {ok, 0}.
+handle_call(add, _, Count) -> {reply, Count + 1, Count + 1}.
+wait(Node) -> case net_adm:ping(Node) of pong -> ok; pang -> timer:sleep(50), wait(Node) end.
+start(Node, Name) ->
+  {ok, Pid} = erpc:call(Node, gen_server, start, [{global, Name}, cell, [], []]), gen_server:call({global, Name}, add), Pid.
+calls(_, 0) -> ok;
+calls(To, N) -> gen_server:call(To, add), calls(To, N - 1).
+us(To, N) -> element(1, timer:tc(fun() -> calls(To, N) end)) / N.
+show(Key, Values) -> io_lib:format("\"~s\":~w", [Key, Values]).
+cost(Key, Node, Rounds, N) ->
+  Pid = start(Node, Key), Pairs = [{us({global, Key}, N), us(Pid, N)} || _ <- lists:seq(1, Rounds)],
+  [show(Key, [A || {A, _} <- Pairs]), show(Key ++ "_ratio", [A / B || {A, B} <- Pairs])].
+main(Rounds, Calls, Count) ->
+  Peers = ['b@127.0.0.1', 'c@127.0.0.1'], lists:foreach(fun wait/1, Peers), global:sync(),
+  Costs = cost("local", node(), Rounds, Calls) ++ cost("remote", hd(Peers), Rounds, Calls),
+  {Us, _} = timer:tc(fun() -> [start(lists:nth(1 + I rem 3, [node() | Peers]), I) || I <- lists:seq(1, Count)] end),
+  io:format("{~s}~n", [lists:join(",", [show("start", [Us / 1.0e6]) | Costs])]), halt().
+"""
+
 
 def installed() -> bool:
     return shutil.which("erl") is not None
@@ -36,7 +61,25 @@ def installed() -> bool:
 
 async def global_figures(rounds: int) -> dict[str, list[float]]:
     """Return `register_1`, `register_64` (64 concurrent processes) and `peek`, each per second, for each round."""
-    environment = {**os.environ, "ERL_EPMD_ADDRESS": "127.0.0.1", "ERL_EPMD_RELAXED_COMMAND_CHECK": "1"}
+    return await _figures(PROGRAM.replace("ROUNDS", str(rounds)))
+
+
+async def server_figures(rounds: int, calls: int, count: int) -> dict[str, list[float]]:
+    """Return the figures of `singletons.py` for servers with global names. The `count` servers start one after another."""
+    with TemporaryDirectory() as folder:
+        (Path(folder) / "cell.erl").write_text(SERVERS)
+        await asyncio.to_thread(subprocess.run, ["erlc", "cell.erl"], cwd=folder, check=True)
+        return await _figures(f"cell:main({rounds}, {calls}, {count}).", ERL_FLAGS=f"-pa {folder}")
+
+
+async def _figures(program: str, **variables: str) -> dict[str, list[float]]:
+    """Run a program on the first of three nodes, and return the JSON that it prints."""
+    environment = {
+        **os.environ,
+        **variables,
+        "ERL_EPMD_ADDRESS": "127.0.0.1",
+        "ERL_EPMD_RELAXED_COMMAND_CHECK": "1",
+    }
     running: list[asyncio.subprocess.Process] = []
     epmd = await asyncio.create_subprocess_exec(
         "epmd", "-relaxed_command_check", env=environment, stderr=asyncio.subprocess.DEVNULL
@@ -44,7 +87,7 @@ async def global_figures(rounds: int) -> dict[str, list[float]]:
     running.append(epmd)
     try:
         running += [await _erl(name, "ok.", environment) for name in ("b", "c")]
-        measuring = await _erl("a", PROGRAM.replace("ROUNDS", str(rounds)), environment)
+        measuring = await _erl("a", program, environment)
         running.append(measuring)
         output, _ = await asyncio.wait_for(measuring.communicate(), 120)
         line = next(line for line in output.decode().splitlines() if line.startswith("{"))

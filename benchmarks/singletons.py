@@ -3,33 +3,43 @@
     python -m benchmarks singletons
 
 This process is a member without singletons, and makes all calls. The nodes are started by `quorate node`, with the preset `lan`.
+casty, xoscar (see `peers.py`) and Erlang's `global` are measured where they do the same.
 """
 
 import asyncio
+import json
 import os
+import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeVar
+from typing import IO, TypeVar
 
 import quorate
 from quorate import Name, Node, Pid, Ref
+from quorate.hashing import Ring
 
+from . import erlang, hashing
 from .etcd import free_ports
+from .peers import CALLS, CLIENTS, ENTITIES, ROUNDS, SYSTEMS
 from .table import Row, measured
 
 COOKIE = "only-for-this-benchmark"
 SINGLETONS = 10_000
 DEPLOYED = 1_000  # singletons in the rolling deploy
-ENTITIES = 20_000  # activated in each round
-CALLS = 3_000  # in each round
-ROUNDS = 3
-CLIENTS = 200
 QUIET_S = 8.0  # without a move, after which the cluster counts as balanced
 LIMIT_S = 120.0
+FIGURES = {  # that other systems have too: the title and the unit
+    "local": ("a call by name, to the same node", "µs"),
+    "remote": ("a call by name, to another node", "µs"),
+    "local_ratio": ("a call by name, to the same node, compared", "times by pid"),
+    "remote_ratio": ("a call by name, to another node, compared", "times by pid"),
+    "activations": ("activations of entities, with their callers on one node", "/s"),
+    "start": (f"start {SINGLETONS:,} singletons", "s"),
+}
 
 T = TypeVar("T")
 
@@ -59,13 +69,14 @@ class Cell(quorate.Singleton[tuple[int, int, bytes]]):
 class Cluster:
     """Three voters, and members that come and go."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, log: IO[bytes]) -> None:
         self.voters = [
             f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", free_ports(3), strict=True)
         ]
         self.processes: dict[str, asyncio.subprocess.Process] = {}
         self.node = Node("client@127.0.0.1", cookie=COOKIE, cluster=self.voters, weight=0)
         self._folder = folder
+        self._log = log
 
     async def start(self, name: str, *options: str) -> None:
         joins = ["--voters", ",".join(self.voters), "--data-dir", str(self._folder / name[0])]
@@ -84,7 +95,7 @@ class Cluster:
             *(joins if name in self.voters else ["--cluster", ",".join(self.voters)]),
             env={**os.environ, "QUORATE_COOKIE": COOKIE},
             stdout=asyncio.subprocess.DEVNULL,
-            stderr=asyncio.subprocess.DEVNULL,
+            stderr=self._log,
         )
 
     async def join(self, *options: str) -> str:
@@ -116,9 +127,9 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster(*options: str) -> AsyncIterator[Cluster]:
-    with TemporaryDirectory() as folder:
-        made = Cluster(Path(folder))
+async def cluster(*options: str, log: Path = Path(os.devnull)) -> AsyncIterator[Cluster]:
+    with TemporaryDirectory() as folder, log.open("wb") as errors:
+        made = Cluster(Path(folder), errors)
         try:
             for voter in made.voters:
                 await made.start(voter, *options)
@@ -182,14 +193,22 @@ async def load(refs: list[Ref[Cell]], per_s: int) -> AsyncIterator[list[float]]:
         calling.cancel()
 
 
-async def call_cost(node: Node, ref: Ref[Cell], where: str) -> Row:
+def figure(name: str, system: str, rounds: list[float], note: str = "") -> Row:
+    title, unit = FIGURES[name]
+    return measured(title, system, unit, rounds, note)
+
+
+async def call_cost(node: Node, ref: Ref[Cell], where: str) -> list[Row]:
     async def calls(target: Ref[Cell]) -> None:
         for _ in range(CALLS):
             await target.call(Cell.add)
 
     by_pid = node.ref((await ref.call(Cell.facts))[0], Cell)
-    ratios = [await seconds(calls(ref)) / await seconds(calls(by_pid)) for _ in range(ROUNDS)]
-    return measured(f"a call by name, to {where}", "quorate", "times by pid", ratios)
+    rounds = [(await seconds(calls(ref)), await seconds(calls(by_pid))) for _ in range(ROUNDS)]
+    return [
+        figure(where, "quorate", [1e6 * name_s / CALLS for name_s, _ in rounds]),
+        figure(f"{where}_ratio", "quorate", [name_s / pid_s for name_s, pid_s in rounds]),
+    ]
 
 
 async def alone() -> list[Row]:
@@ -199,16 +218,16 @@ async def alone() -> list[Row]:
             keys = range(number * ENTITIES, (number + 1) * ENTITIES)
             await each(lambda key: node.entity(Cell, key).within(LIMIT_S).call(Cell.add), keys)
 
-        cost = await call_cost(node, await node.singleton(Name(Cell, "cell")), "the same node")
+        cost = await call_cost(node, await node.singleton(Name(Cell, "cell")), "local")
         await activate(0)  # and the partitions
         rates = [ENTITIES / await seconds(activate(1 + number)) for number in range(ROUNDS)]
-    return [cost, measured("activations of entities, with their callers on one node", "quorate", "/s", rates)]
+    return [*cost, figure("activations", "quorate", rates)]
 
 
 async def moves() -> list[Row]:
     async with cluster() as made:
         node, (ref,) = made.node, await made.cells(1)
-        rows = [await call_cost(node, ref, "another node")]
+        rows = await call_cost(node, ref, "remote")
         for size, size_bytes in (("1 kB", 1000), ("100 MB", 100_000_000)):
             await ref.call(Cell.grow, size_bytes)
             pauses = []
@@ -238,7 +257,7 @@ async def many() -> list[Row]:
         failover_s = await seconds(facts(there))
     share = SINGLETONS / 4
     return [
-        Row(f"start {SINGLETONS:,} singletons", "quorate", start_s, "s"),
+        figure("start", "quorate", [start_s]),
         Row(
             "moves when a fourth node joins",
             "quorate",
@@ -281,5 +300,29 @@ async def deploy() -> list[Row]:
     ]
 
 
+def peer(system: str) -> list[Row]:
+    """The figures of another Python library. If it does not run here, print why and return none."""
+    command = [os.environ.get("PEERS_PYTHON", sys.executable), "-m", "benchmarks.peers", system]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=5 * LIMIT_S, check=False)
+    if done.returncode:
+        why = done.stderr.strip().rpartition("\n")[2]
+        needs = " (it needs Python 3.12; PEERS_PYTHON may name another Python)" * (system == "casty")
+        print(f"{system} was not measured: {why}{needs}", file=sys.stderr)
+        return []
+    python, figures = json.loads(done.stdout.splitlines()[-1])
+    return [figure(name, system, rounds, f"Python {python}") for name, rounds in figures.items()]
+
+
+async def erlang_global() -> list[Row]:
+    if not erlang.installed():
+        print("Erlang's global was not measured: erl is not installed", file=sys.stderr)
+        return []
+    figures = await erlang.server_figures(ROUNDS, CALLS, SINGLETONS)
+    note = "not durable, not restarted"
+    return [figure(name, "Erlang global", rounds, note) for name, rounds in figures.items()]
+
+
 def run() -> list[Row]:
-    return [row for part in (alone, moves, many, deploy) for row in quorate.run(part()) or ()]
+    rows = [row for part in (alone, moves, many, deploy, erlang_global) for row in quorate.run(part()) or ()]
+    ring = measured(f"look-ups in a ring of {hashing.NODES} nodes", "quorate", "/s", hashing.look_ups(Ring))
+    return [*rows, *(row for system in SYSTEMS for row in peer(system)), ring]
