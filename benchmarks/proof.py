@@ -2,6 +2,7 @@
 
     python -m benchmarks.proof singletons 50000
     python -m benchmarks.proof entities 1000000
+    python -m benchmarks.proof kept 50000
 
 Three voters run them, with the preset `lan`. This process is a member without singletons. It starts them all, and then calls
 random ones at a fixed rate. Each call has a number, which the callee adds to its checkpoint before it replies. Meanwhile the first
@@ -64,8 +65,18 @@ async def entity(node: Node, key: int) -> Ref[Counter]:
     return node.entity(Counter, f"counter/{key}")
 
 
+async def kept(node: Node, key: int) -> Ref[Counter]:
+    ref = await entity(node, key)
+    await ref.within(LIMIT_S).call(Counter.keep_running)  # as `singletons.keep` does, with a longer timeout
+    return ref
+
+
 Find = Callable[[Node, int], Awaitable[Ref[Counter]]]
-KINDS: dict[str, Find] = {"singletons": singleton, "entities": entity}
+KINDS: dict[str, tuple[Find, Find]] = {  # how to start one, and how to refer to it afterwards
+    "singletons": (singleton, singleton),
+    "entities": (entity, entity),
+    "kept": (kept, entity),
+}
 
 
 @dataclass(slots=True)
@@ -90,10 +101,10 @@ class Phase:
 class Trial:
     """The calls and the owners of one run, as this process sees them."""
 
-    def __init__(self, node: Node, find: Find, count: int) -> None:
+    def __init__(self, node: Node, kind: str, count: int) -> None:
         self.phases = [Phase("start")]
         self._node = node
-        self._find = find
+        self._start, self._find = KINDS[kind]
         self._count = count
         self._acknowledged: dict[int, list[int]] = defaultdict(list)  # the numbers of calls, by key
         self._owners: dict[bytes, str] = {}  # the nodes of singletons or partitions
@@ -132,7 +143,11 @@ class Trial:
 
     async def start(self) -> None:
         """Start all, and wait until each has answered."""
-        await each(self._read, range(self._count))
+
+        async def started(key: int) -> None:
+            await (await self._start(self._node, key)).within(LIMIT_S).call(Counter.read)
+
+        await each(started, range(self._count))
 
     async def load(self, group: asyncio.TaskGroup, per_s: int) -> None:
         """Make calls in the tasks of `group`, until this is cancelled."""
@@ -203,7 +218,7 @@ async def prove(kind: str, count: int, per_s: int, settle_s: float, grace_s: flo
         print(f"{time.perf_counter() - began:5.0f} s  {text}", flush=True)
 
     async with cluster(*OPTIONS, log=log) as made:
-        trial = Trial(made.node, KINDS[kind], count)
+        trial = Trial(made.node, kind, count)
         await trial.start()
         say(f"{count:,} {kind} have answered")
         async with asyncio.TaskGroup() as group:
