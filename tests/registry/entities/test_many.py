@@ -3,10 +3,11 @@
 import asyncio
 import gc
 from functools import partial
+from typing import Any
 
 import pytest
 
-from quorate import ProcessConfig, Singleton
+from quorate import Durable, ProcessConfig, Singleton
 from quorate.core import sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
@@ -36,6 +37,13 @@ class Few(Tally):
         return self.pid.serial
 
 
+class BriefDurable(Durable):
+    idle_after_s = 1.0
+
+    def add(self) -> None:
+        self.state["calls"]["last"] = 1
+
+
 class Brief(Tally):
     idle_after_s = 1.0
 
@@ -59,27 +67,28 @@ def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pyte
     simulate(main)
 
 
+@pytest.mark.parametrize(("kind", "objects"), [(Brief, 18), (BriefDurable, 45)])
 def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collector(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, kind: type[Any], objects: int
 ) -> None:
     monkeypatch.setattr(keys, "PARTITIONS", 1)
     count = 200
 
     async def main() -> None:
-        async with Simulation(seed=1, nodes=1, exports=[Brief]) as sim:
+        async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
             node = await sim.up("n1")
-            await node.entity(Brief, "first").within(60).call(Brief.add)
+            await node.entity(kind, "first").within(60).call(kind.add)
             gc.unfreeze()
             gc.collect()
             before = len(gc.get_objects())
             for key in range(count):
-                await node.entity(Brief, key).call(Brief.add)
+                await node.entity(kind, key).call(kind.add)
             gc.collect()
-            assert len(gc.get_objects()) - before < 18 * count
+            assert len(gc.get_objects()) - before < objects * count
             gc.disable()
             try:
                 await sleep(node.runtime.clock, 5.0)
-                assert not [one for one in gc.get_objects() if type(one) is Brief and one.fence]
+                assert not [one for one in gc.get_objects() if type(one) is kind and one.fence]
             finally:
                 gc.enable()
 
