@@ -97,6 +97,7 @@ class StoredState:
     ) -> None:
         self._owned = owned
         self._key = key
+        self._era = 0
         self._codec = codec
         self._clock = clock
         self._alive = alive
@@ -168,7 +169,8 @@ class StoredState:
     # For `Durable`
 
     async def _load(self) -> None:
-        parts = iter((await self._owned.load(self._key).result()).items())
+        self._era, loaded = await self._owned.load(self._key).result()
+        parts = iter(loaded.items())
         while some := list(islice(parts, AT_ONCE)):
             for part, data in some:
                 self._set(part, data)
@@ -259,7 +261,7 @@ class StoredState:
             if self._refused:  # these changes depend on those that were refused
                 return
             try:
-                await self._owned.save(self._key, changes)
+                await self._owned.save(self._key, self._era, changes)
             except FINAL as error:
                 self._failure, self._refused = error, True
                 raise

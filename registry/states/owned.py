@@ -133,8 +133,8 @@ class Owned:
 
     # States
 
-    def load(self, key: bytes) -> Pending[dict[bytes, bytes]]:
-        """Read a state. The result also raises `StateUnavailable` and `StaleFence`."""
+    def load(self, key: bytes) -> Pending[tuple[int, dict[bytes, bytes]]]:
+        """Read a state, and the era for its changes. The result also raises `StateUnavailable` and `StaleFence`."""
 
         return self.run(partial(self._load, key), patience_s=LOAD_S)
 
@@ -142,29 +142,30 @@ class Owned:
         """Delete a state."""
 
         async def attempt() -> None:
-            await self.save(key, dict.fromkeys(await self._load(key)))
+            era, parts = await self._load(key)
+            await self.save(key, era, dict.fromkeys(parts))
 
         return self.run(attempt)
 
-    async def _load(self, key: bytes) -> dict[bytes, bytes]:
-        states = self._stores.states
+    async def _load(self, key: bytes) -> tuple[int, dict[bytes, bytes]]:
+        states, seen = self._stores.states, self._stores.store.peek(STORED + self.name).value
+        if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
+            self._record, self._has_states = seen, False  # see `Sweeper.accept_state_store`
         while True:
             if not self._has_states:
                 await self._claim_states()
             parts = await states.load(self.name, key)
             if parts or await states.fence(self.name) is not None:
-                return parts
+                return self._stored().era, parts
             self._has_states = False  # the database was emptied
 
-    async def save(self, key: bytes, changes: Changes) -> None:
+    async def save(self, key: bytes, era: int, changes: Changes) -> None:
         """Change a state that was loaded. For use inside `run`."""
-        await self._stores.states.save(self.name, key, self._fence(Stored.decode(self._record).era), changes)
+        await self._stores.states.save(self.name, key, self._fence(era), changes)
 
     async def _claim_states(self) -> None:
         await self._delete_removed()
-        states, seen = self._stores.states, self._stores.store.peek(STORED + self.name).value
-        if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
-            self._record = seen
+        states = self._stores.states
         last, stored = await states.fence(self.name), self._stored()
         first = not stored.store
         if not first and (stored.store != states.name or last is None):
@@ -176,7 +177,7 @@ class Owned:
             era = last.era + (last > (last.era, self._ownership(), self._writes))
             if era > stored.era:
                 await self._write_record(replace(stored, era=era))  # only the present owner can
-        await self.save(b"", {})
+        await self.save(b"", self._stored().era, {})
         if first:
             await self._write_record(Stored(self._stored().era, states.name))
         self._has_states = True

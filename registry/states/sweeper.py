@@ -8,10 +8,9 @@ that itself (`owned.py`).
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from itertools import islice
 
-from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, unchanged
+from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, present, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import StaleFence
@@ -47,17 +46,20 @@ class Sweeper:
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
-        states = self._stores.states
-        for item in await self._store.range(STORED):
+        states, items = self._stores.states, await self._store.range(STORED)
+        for item in items:
             name, stored = item.key.removeprefix(STORED), Stored.decode(item)
             if not stored.store:
                 continue
-            if await states.fence(name) is None:
-                with suppress(StaleFence):  # it has one by now
-                    await states.save(name, b"", Fence(stored.era, 0, 0), {})
-            if stored.store != states.name:
-                here = Put(item.key, replace(stored, store=states.name).encode())
-                await self._store.txn([unchanged(item.key, item.mod_revision)], [here])
+            last = await states.fence(name)
+            highest = Fence(stored.era, self._store.status().revision + 1, 0)
+            if stored.store == states.name and last is not None and last < highest:
+                continue
+            # In a new era, the store refuses what running owners would add to states that it does not have.
+            era = 1 + max(stored.era, last.era if last is not None else 0)
+            await self._store.txn([present(item.key)], [Put(item.key, Stored(era, states.name).encode())])
+            with suppress(StaleFence):  # an owner has begun the era by now
+                await states.save(name, b"", Fence(era, 0, 0), {})
 
     def _changed(self, events: Sequence[Event]) -> None:
         for event in events:

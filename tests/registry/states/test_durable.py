@@ -14,6 +14,7 @@ from quorate import (
     DoesNotStart,
     Durable,
     Exit,
+    Fence,
     NotCallable,
     RemoteError,
     TooLarge,
@@ -238,7 +239,8 @@ def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None
 @stores
 def test_retiring_deletes_the_state(entity: bool, database: bool) -> None:
     async def main() -> None:
-        async with cluster(Jobs, states=(states := Database()) if database else None) as sim:
+        states = Database()
+        async with cluster(Jobs, states=states if database else None) as sim:
             ref = await find(sim, Jobs, entity=entity)
             await ref.call(Jobs.add, *range(200))
             await ref.call(Jobs.finish)
@@ -249,7 +251,7 @@ def test_retiring_deletes_the_state(entity: bool, database: bool) -> None:
                 if item.key[:3] in (PARTS, STORED, IN_USE)
             ]
             assert len(left) == (3 - database if entity else 0)  # those of the partition
-            assert not database or states.is_empty()
+            assert states.is_empty()
             assert await (await find(sim, Jobs, entity=entity)).call(Jobs.read) == {}
 
     simulate(main)
@@ -446,5 +448,22 @@ def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() ->
             await deploy(sim, exports=[Returning])
             with pytest.raises(DoesNotStart, match="must change"):
                 await ref.call(Jobs.read)
+
+    simulate(main)
+
+
+@both
+@pytest.mark.parametrize("copied", [False, True], ids=["emptied", "from another cluster"])
+def test_after_a_store_is_accepted_running_owners_go_on_with_what_it_has(entity: bool, copied: bool) -> None:
+    async def main() -> None:
+        async with cluster(Jobs, states=(database := Database())) as sim:
+            ref = await find(sim, Jobs, entity=entity)
+            await ref.call(Jobs.add, 1)
+            database.fences = dict.fromkeys(database.fences if copied else (), Fence(0, 10**6, 1))
+            database.parts.clear()
+            await sim.node("n2").singletons.accept_state_store()
+            with pytest.raises(RemoteError, match="StaleFence"):  # what it has in memory is not there
+                await ref.call(Jobs.add, 2)
+            assert await ref.call(Jobs.add, 3) == 1
 
     simulate(main)
