@@ -39,6 +39,7 @@ from quorate.core import (
     ProcessNode,
     Runtime,
 )
+from quorate.registry.states.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")
 
@@ -276,6 +277,19 @@ async def open_store(
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
+
+
+def replicas_of(node: ProcessNode, store: Store) -> Replicas:
+    """The replicas of `states="voters"` in the cluster of a replicated store. A member uses only those of the voters."""
+    if isinstance(store, RaftStore):
+        return Replicas(
+            node,
+            store,
+            lambda: store.cluster_id,
+            lambda: [one.node for one in store.members() if one.role != "member"],
+        )
+    assert isinstance(store, MemberStore)
+    return Replicas(node, store, lambda: store.cluster_id, lambda: store.status().voters)
 
 
 def _warn_of_lost_vote(name: str, store: Store) -> None:

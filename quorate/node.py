@@ -35,6 +35,7 @@ from quorate.core import (
     ApplicationFailed,
     ConfigError,
     Discovery,
+    Disk,
     LinkConfig,
     Links,
     Peer,
@@ -59,14 +60,19 @@ from quorate.registry import (
     StateStore,
     state_store,
 )
+from quorate.registry.states import replica
+from quorate.registry.states.sqlite import Database, SqliteFile
+from quorate.registry.states.voters import VoterStates
 
 from . import inspection
 from .cluster_store import (
+    REPLICATED,
     AnyStore,
     Role,
     features_of,
     listed_nodes,
     open_store,
+    replicas_of,
     store_setup,
     warn_of_peer,
 )
@@ -87,7 +93,7 @@ class Health:
     """The health of a node. If it is not `live`, it cannot recover: restart its process.
 
     It is `ready` while names and singletons are available on it, whichever node leads. Otherwise, `why` says what is
-    missing.
+    missing. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
     """
 
     live: bool
@@ -113,8 +119,8 @@ class Node(ProcessNode):
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
       `docs/engines.md` for the others.
       `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.
-    * `states`: where `Durable` classes keep their state, if not in the store: `"postgresql://db/app"`, `"redis://cache"`,
-      `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/state.md`.
+    * `states`: where `Durable` classes keep their state, if not in the store: `"voters"` (on their disks), `"postgresql://db/app"`,
+      `"redis://cache"`, `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/state.md`.
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd, where nodes find each other in the store.
@@ -225,7 +231,12 @@ class Node(ProcessNode):
             )
         if not isinstance(states, str | StateStore | None):
             raise ConfigError(f"states must be an address or a StateStore, not a {type(states).__name__}")
-        self._states = state_store(states) if isinstance(states, str) else states
+        self._on_voters = states == "voters"
+        if self._on_voters and not (self._setup.engine in REPLICATED and self._setup.shared):
+            raise ConfigError(
+                'states="voters" needs the store raft or pysyncobj, and a data directory or a cluster to join'
+            )
+        self._states = None if self._on_voters else state_store(states) if isinstance(states, str) else states
         self._closes_states = isinstance(states, str)
         self._weight = weight
         self._labels = checked_labels(roles, zone, version, tags or {})
@@ -330,7 +341,8 @@ class Node(ProcessNode):
         if self._store is None:
             return Health(live=True, ready=False, why="the node is not open")
         if self._store.session.valid():
-            return Health(live=True, ready=True)
+            why = self._states.why_not_current() if isinstance(self._states, VoterStates) else ""
+            return Health(live=True, ready=not why, why=why)
         return Health(live=True, ready=False, why=self._why_not_ready())
 
     def status(self, *, limit: int | None = None) -> dict[str, Any]:
@@ -378,7 +390,11 @@ class Node(ProcessNode):
                 len(voters),
             )
         await self.store.transfer_leadership()
-        return await self.singletons.drain(deadline_s)
+        until = self.runtime.clock.monotonic() + deadline_s
+        report = await self.singletons.drain(deadline_s)
+        if isinstance(self._states, VoterStates):
+            await self._states.wait_for_copies(until - self.runtime.clock.monotonic())
+        return report
 
     async def failed(self) -> Exception:
         """Wait until this node has failed, and return the error. The caller should then close the node.
@@ -430,6 +446,9 @@ class Node(ProcessNode):
         why = partial(self._why_not_ready, briefly=True)
         self._outage = Outage(self.name, runtime.clock, self._store.session, why)
         self._registry = Registry(self, self._store)
+        if self._on_voters:
+            database = self._database_on(self._data_dir.disk) if self._data_dir is not None else None
+            self._states = VoterStates(replicas_of(self, self._store), database)
         self._singletons = Singletons(
             self,
             self._store,
@@ -449,6 +468,10 @@ class Node(ProcessNode):
             await self.start_application(application)
         if self._to_start:
             self._singletons.begin()
+
+    def _database_on(self, disk: Disk) -> Database:
+        """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
+        return SqliteFile(disk.describe(replica.FILE), replica.SCHEMA, one_of_several=True)
 
     def link_up(self, peer: Peer, lane: SignalLane) -> None:
         warn_of_peer(self.name, self._features, peer, self._setup)
@@ -472,9 +495,9 @@ class Node(ProcessNode):
         await self.stop_applications()
         if self._singletons is not None:
             await self._singletons.stop()
-            if self._states is not None and self._closes_states:
-                self._closes_states = False
-                await self._states.close()
+        if self._states is not None and self._closes_states and self._store is not None:
+            self._closes_states = False
+            await self._states.close()
         await self._stop_processes()
         if self._registry is not None:
             await self._registry.close()

@@ -10,7 +10,7 @@ from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
 from quorate.registry import DrainReport, Registry, Singletons, Where, names_page
 
 from . import inspection
-from .cluster_store import REPLICATED
+from .cluster_store import REPLICATED, replicas_of
 from .members import Member
 from .outage import MAJORITY_LOST
 
@@ -105,10 +105,26 @@ class Operations:
         action, names, dry_run, force = args
         store = self._parts.store
         if isinstance(store, RaftStore) and store.status().role == "leader":
+            if not force:
+                await self._require_states(store, str(action), names)
             return await store.change_voters(str(action), names, dry_run=bool(dry_run), force=bool(force))
         if (engine := store.status().engine) not in REPLICATED:
             raise ConfigError(f"{self._node.name} cannot change who votes, because its store is {engine}")
         return self._led_by(store.status().leader)
+
+    async def _require_states(self, store: RaftStore, action: str, names: list[str]) -> None:
+        """Raise `ConfigError` unless most voters would have a current replica of `states="voters"` after a change."""
+        leaving, coming = ([], names) if action == "promote" else (names[:1], names[1:])
+        voters = sorted({*store.status().voters} - {*leaving} | {*coming})
+        replicas = replicas_of(self._node, store)
+        if not {*names} <= {*replicas.keepers()}:
+            return  # the store refuses that itself, and the command waits for a node that has not joined yet
+        lacking = await replicas.lacking(voters)
+        if lacking and 2 * len(lacking) >= len(voters):
+            raise ConfigError(
+                f"the voters would be {', '.join(voters)}, but no majority of them has a current replica of the states: it "
+                f"is missing on {', '.join(lacking)}. Nothing was changed; wait until they are ready, or use --force"
+            )
 
     def _led_by(self, leader: str | None) -> dict[str, str]:
         if leader is None:

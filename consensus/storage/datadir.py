@@ -7,6 +7,7 @@
     log-end      what is known of the log's last segment (`log_end.py`)
     log/         segments (`wal.py`)
     snapshots/   (`snapshots.py`)
+    states.db    the replica of `states="voters"` (`registry/states/replica.py`)
 
 The identity determines the node's `creation`. Each opening makes a new one durable before anything else happens, so no
 two runs of a node share one. A directory that has held promises is never taken for a new one.

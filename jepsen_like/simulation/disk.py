@@ -25,6 +25,8 @@ entropy: the same random numbers leave the same disk.
 import asyncio
 import errno
 import os
+import sqlite3
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
@@ -162,7 +164,7 @@ class DiskFault:
     error: int
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True)
 class _Medium:
     """The state of a disk that outlives a boot."""
 
@@ -176,6 +178,7 @@ class _Medium:
     latency_s: float = 0.0
     failures: int = 0
     delayed_syncs: int = 0
+    database: sqlite3.Connection | None = None
 
     def used_bytes(self, directory: _Directory | None = None) -> int:
         entries = (directory or self.root).seen.values()
@@ -276,6 +279,13 @@ class SimDisk:
         """End only the process. Returns the disk for the next boot. Nothing is lost, and nothing becomes durable."""
         self._die()
         return self._next_boot(clock)
+
+    def database(self) -> sqlite3.Connection:
+        """The SQLite database on this disk. It is in memory: a crash keeps all transactions, and no fault affects it."""
+        if self._medium.database is None:
+            self._medium.database = sqlite3.connect(":memory:", check_same_thread=False)
+            weakref.finalize(self._medium, self._medium.database.close)
+        return self._medium.database
 
     # Faults
 

@@ -1,19 +1,40 @@
 """The state of simulated machines: their network, and the processes of their nodes."""
 
 import asyncio
+import sqlite3
 from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
+from quorate.core import Disk
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
+from quorate.registry.states.replica import SCHEMA
 
 from .clock import SimClock
 from .loop import Group, acting_for
 from .stream import End
 
+T = TypeVar("T")
+
 FIRST_PORT = 32768  # for outgoing connections
+
+
+class SimDatabase:
+    """The `Database` for a node's replica of `states="voters"`, without a thread."""
+
+    def __init__(self, disk: SimDisk) -> None:
+        self._connection = disk.database()
+        self._connection.executescript(SCHEMA)
+
+    async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        await asyncio.sleep(0)
+        with self._connection:
+            return work(self._connection)
+
+    async def close(self) -> None:
+        """The connection belongs to the disk."""
 
 
 class SimNode(Node):
@@ -30,6 +51,10 @@ class SimNode(Node):
     async def start(self, *args: Any, **kwargs: Any) -> Any:
         with acting_for(self._group):
             return await super().start(*args, **kwargs)
+
+    def _database_on(self, disk: Disk) -> SimDatabase:
+        assert isinstance(disk, SimDisk)
+        return SimDatabase(disk)
 
 
 @dataclass(slots=True, eq=False)

@@ -121,7 +121,7 @@ def node(
     states: Annotated[
         str | None,
         typer.Option(
-            help="Where Durable classes keep their state, if not in the store: postgresql://..., redis://... or sqlite://PATH.",
+            help="Where Durable classes keep their state, if not in the store: voters, postgresql://..., redis://... or sqlite://PATH.",
             envvar="QUORATE_STATES",
         ),
     ] = None,

@@ -1,6 +1,7 @@
 """`quorate backup`, `restore`, `recover` and `store`: the state of a store outside of its cluster."""
 
 import sys
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Annotated, Any
@@ -22,6 +23,14 @@ if TYPE_CHECKING:  # slow to import
 
 SHOWN = 8  # digits of a cluster's id
 
+StatesFile = Annotated[
+    Path | None,
+    typer.Option(
+        help="If the nodes used --states voters: a states.db that is at least as new as SOURCE.",
+        metavar="FILE",
+    ),
+]
+
 store_app = typer.Typer(
     name="store", help="Copy a store, or repair one in etcd. Stop all nodes first.", no_args_is_help=True
 )
@@ -41,10 +50,11 @@ def restore(
     ],
     data_dir: Annotated[Path, typer.Option(help="An empty directory for the new node.", metavar="DIR")],
     name: Annotated[str, typer.Option(help="The name of the new node: app@host:port.", metavar="NAME")],
+    states_file: StatesFile = None,
     json: Json = False,
 ) -> None:
     """Found a new cluster that begins with the state of an old one. Other nodes then join it with empty directories."""
-    found = run_command(_restore(source, source.is_dir(), data_dir, name))
+    found = run_command(_restore(source, source.is_dir(), data_dir, name, states_file))
     if json:
         output.print_json(found)
     else:
@@ -213,9 +223,54 @@ async def found_cluster(contents: "Contents", data_dir: Path, name: str) -> dict
     return {"data_dir": str(data_dir), "node": name, "keys": len(contents.machine)}
 
 
-async def _restore(source: Path, is_directory: bool, data_dir: Path, name: str) -> dict[str, object]:
+async def _restore(
+    source: Path, is_directory: bool, data_dir: Path, name: str, states_file: Path | None
+) -> dict[str, object]:
     NodeName.parse(name)
-    return await found_cluster(await read_contents(source, is_directory), data_dir, name)
+    return await _found_with_states(
+        await read_contents(source, is_directory), source, states_file, data_dir, name
+    )
+
+
+async def _found_with_states(
+    contents: "Contents", source: Path, states_file: Path | None, data_dir: Path, name: str
+) -> dict[str, object]:
+    """`found_cluster`, with the replica of `states="voters"` in `states_file`, or else in the directory `source`.
+
+    The replica may be later than the contents. Their journal must never be replayed on it then, so the new cluster begins
+    with an empty one.
+    """
+    from quorate.consensus.engines.raft.backup import contents_of
+    from quorate.registry.states import journal, replica
+
+    machine = contents.machine
+    floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision
+    if not floor:  # the store has everything
+        return await found_cluster(contents, data_dir, name)
+    file = states_file or source / replica.FILE
+    try:
+        replica.check_file(file, contents.cluster_id or None, floor)
+    except OSError as error:
+        if states_file is not None:
+            raise CommandFailed(f"nothing was restored: {error}") from error
+        typer.echo(
+            f"quorate: the states on the voters are NOT restored, so their Durable classes will not start ({error}). To "
+            f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",
+            err=True,
+        )
+        return await found_cluster(contents, data_dir, name)
+    kept = [
+        replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item
+        for item in machine.range(b"")
+        if not item.session and not item.key.startswith(journal.RECORDS)
+    ]
+    found = await found_cluster(await contents_of(kept, revision), data_dir, name)
+    mark = replica.Mark((await read_contents(data_dir, True)).cluster_id, revision)
+    try:
+        replica.restore_file(file, data_dir / replica.FILE, floor, machine.range(journal.RECORDS), mark)
+    except OSError as error:
+        raise CommandFailed(f"{error}. Run this command again with an empty directory") from error
+    return found
 
 
 async def _copy(
@@ -246,7 +301,9 @@ async def _copy(
         return {"store": without_password(target), "keys": count}
     assert name is not None
     NodeName.parse(name)
-    return await found_cluster(contents, Path(target), name)
+    return await _found_with_states(
+        contents, Path(source if old is None else target), None, Path(target), name
+    )
 
 
 def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:

@@ -13,6 +13,7 @@
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use                           durable, written by owners
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
+    sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
 Entities live in partitions, which are owned as singletons are (`PartitionName`).
 
@@ -40,6 +41,7 @@ ENTITIES = b"se/"
 STORED = b"sd/"
 IN_USE = b"sk/"
 PARTS = b"sp/"
+ON_VOTERS = b"sv/"
 
 PARTITIONS = 1024  # for each class; another number would lose all entities
 

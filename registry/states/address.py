@@ -29,6 +29,6 @@ def state_store(address: str) -> StateStore:
     except ValueError:
         raise ConfigError(f"states is not a valid {scheme} address") from None
     raise ConfigError(
-        "states must be postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out for the "
+        "states must be voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out for the "
         "coordination store"
     )

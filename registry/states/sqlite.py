@@ -5,7 +5,7 @@ import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from .port import Changes, Fence, stale
 
@@ -21,26 +21,79 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
 """
 ADD_FENCE = "INSERT OR IGNORE INTO quorate_fences VALUES (:owner, :fence)"
 RAISE_FENCE = "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence <= :fence"
+DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_IOERR)
+
+
+class Database(Protocol):
+    """An SQLite database that does not block the event loop."""
+
+    async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run one transaction, after all earlier ones. It is durable when this returns. Raises `OSError`."""
+        ...
+
+    async def close(self) -> None: ...
+
+
+class SqliteFile:
+    """A `Database`. The file is created when it is first needed, and used by one thread.
+
+    If it is `one_of_several` replicas, it is never used again once it was deleted, was found damaged, or could not be synced.
+    """
+
+    def __init__(self, path: str | Path, schema: str, *, one_of_several: bool = False) -> None:
+        self._path = Path(path)
+        self._schema = schema
+        self._one_of_several = one_of_several
+        self._thread = ThreadPoolExecutor(1, "quorate-sqlite")
+        self._database: sqlite3.Connection | None = None
+        self._damage = ""
+
+    async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._transaction, work)
+
+    async def close(self) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, self._disconnect)
+        self._thread.shutdown()
+
+    def _transaction(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        if self._one_of_several and self._database is not None and not self._path.exists():
+            self._damage = "it was deleted"
+        if self._damage:
+            raise OSError(f"{self._path}: {self._damage}. Stop this node, and move {self._path.name}* away")
+        try:
+            if self._database is None:
+                self._database = sqlite3.connect(self._path)
+                self._database.executescript(self._schema)
+            with self._database:
+                return work(self._database)
+        except sqlite3.Error as error:
+            self._disconnect()
+            if self._one_of_several and getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGE:
+                self._damage = str(error)
+            raise OSError(f"{self._path}: {error}") from error
+
+    def _disconnect(self) -> None:
+        if self._database is not None:
+            self._database.close()
+            self._database = None
 
 
 class SqliteStates:
-    """A `StateStore`. The file is created when it is first needed, and used by one thread."""
+    """A `StateStore`."""
 
     name = "sqlite"
 
     def __init__(self, path: str | Path) -> None:
-        self._path = path
-        self._thread = ThreadPoolExecutor(1, "quorate-sqlite")
-        self._database: sqlite3.Connection | None = None
+        self._file = SqliteFile(path, SCHEMA)
 
     async def fence(self, owner: bytes) -> Fence | None:
         query = "SELECT fence FROM quorate_fences WHERE owner = ?"
-        row = await self._run(lambda database: database.execute(query, (owner,)).fetchone())
+        row = await self._file.run(lambda database: database.execute(query, (owner,)).fetchone())
         return None if row is None else Fence.parse(row[0])
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
         query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
-        return await self._run(lambda database: dict(database.execute(query, (owner, key))))
+        return await self._file.run(lambda database: dict(database.execute(query, (owner, key))))
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         def write(database: sqlite3.Connection) -> None:
@@ -54,18 +107,17 @@ class SqliteStates:
                 [(owner, key, part, value) for part, value in changes.items() if value is not None],
             )
 
-        await self._run(write)
+        await self._file.run(write)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:
             self._raise_fence(database, owner, fence)
             database.execute("DELETE FROM quorate_parts WHERE owner = ?", (owner,))
 
-        await self._run(write)
+        await self._file.run(write)
 
     async def close(self) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._thread, self._disconnect)
-        self._thread.shutdown()
+        await self._file.close()
 
     def _raise_fence(
         self, database: sqlite3.Connection, owner: bytes, fence: Fence, *, known: bool = False
@@ -75,24 +127,3 @@ class SqliteStates:
             database.execute(ADD_FENCE, row)
         if not database.execute(RAISE_FENCE, row).rowcount:
             raise stale(self, fence)
-
-    async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run one transaction in the thread."""
-
-        def transaction() -> T:
-            try:
-                if self._database is None:
-                    self._database = sqlite3.connect(self._path)
-                    self._database.executescript(SCHEMA)
-                with self._database:
-                    return work(self._database)
-            except sqlite3.Error as error:
-                self._disconnect()
-                raise OSError(f"{self._path}: {error}") from error
-
-        return await asyncio.get_running_loop().run_in_executor(self._thread, transaction)
-
-    def _disconnect(self) -> None:
-        if self._database is not None:
-            self._database.close()
-            self._database = None

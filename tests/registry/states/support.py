@@ -3,13 +3,15 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from quorate import Fence, Name, Ref
+from quorate import Fence, Name, Node, Ref
 from quorate.jepsen_like import Simulation
 from quorate.registry.states.port import Changes, stale
+from quorate.registry.states.voters import VoterStates
 
 both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entity"])
 
@@ -111,3 +113,14 @@ async def move(sim: Simulation) -> None:
     await sim.run_for(2)
     singletons.draining = False
     assert owner(sim) != before
+
+
+def voter(name: str, data_dir: Path, **settings: Any) -> Node:
+    """A real node with `states="voters"`."""
+    settings |= {"cookie": "a cookie for tests", "states": "voters", "preset": "local", "tune_gc": False}
+    return Node(name, data_dir=data_dir, **settings)
+
+
+def states_of(node: Node) -> VoterStates:
+    assert isinstance(node._states, VoterStates)
+    return node._states

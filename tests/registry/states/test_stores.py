@@ -18,6 +18,7 @@ from quorate.registry.states.coordination import CoordinationStates
 from tests.core.links.support import free_port
 from tests.support import run
 
+from .support import states_of, voter
 from .test_durable import Job, Jobs
 
 
@@ -39,11 +40,13 @@ def program(name: str) -> str:
     return shutil.which(name, path=os.pathsep.join(places)) or pytest.skip(f"{name} is not installed")
 
 
-@pytest.fixture(scope="module", params=["coordination", "sqlite", "redis", "postgres"])
+@pytest.fixture(scope="module", params=["coordination", "voters", "sqlite", "redis", "postgres"])
 def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
     with tempfile.TemporaryDirectory() as folder:
         if request.param == "coordination":
             yield None
+        elif request.param == "voters":
+            yield "voters"
         elif request.param == "sqlite":
             yield f"sqlite://{folder}/states.db"
         elif request.param == "redis":
@@ -78,6 +81,12 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
         async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
             await node.ready()
             yield CoordinationStates(node.store, node.singletons._host.groups)
+        return
+    if address == "voters":
+        with tempfile.TemporaryDirectory() as folder:
+            async with voter(f"a@127.0.0.1:{free_port()}", Path(folder)) as node:
+                await node.ready()
+                yield states_of(node)
         return
     store = state_store(address)
     try:
@@ -150,7 +159,7 @@ def test_of_concurrent_writes_the_highest_fence_stays_with_all_its_parts(address
 
 def test_a_real_node_finds_its_state_after_a_restart(address: str | None, tmp_path: Path) -> None:
     async def main() -> None:
-        name, data_dir = f"a@127.0.0.1:{free_port()}", None if address else tmp_path
+        name, data_dir = f"a@127.0.0.1:{free_port()}", tmp_path if address in (None, "voters") else None
         for count in (1, 2):
             node = Node(
                 name,
@@ -158,6 +167,7 @@ def test_a_real_node_finds_its_state_after_a_restart(address: str | None, tmp_pa
                 data_dir=data_dir,
                 states=address,
                 exports=[Jobs],
+                preset="local" if address == "voters" else "lan",
                 tune_gc=False,
             )
             async with node:

@@ -1,0 +1,148 @@
+"""One node's replica of the rows of `states="voters"`, in SQLite. `journal.py` describes rows and records.
+
+Each function is one transaction. The database itself says how far it is, so a crash between two of them does no harm.
+
+A replica below the floor begins again with the first page of another one. It then alternates between storing a page
+and applying the journal up to the position of that page. So a copy may take longer than the journal reaches back.
+"""
+
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from quorate.consensus import KeyValue
+
+from .journal import Progress, after, changes_of, prefix_of
+
+FILE = "states.db"
+SCHEMA = """
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = FULL;
+PRAGMA fullfsync = ON;
+CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS mark (cluster BLOB NOT NULL, position INTEGER NOT NULL, whole_at INTEGER NOT NULL, rest BLOB);
+"""
+PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
+
+
+class Mark(NamedTuple):
+    """How far a replica is. Rows from the key `rest` on are not copied yet. No page was of a later position than `whole_at`."""
+
+    cluster: bytes
+    position: int = 0
+    whole_at: int = 0
+    rest: bytes | None = None
+
+    def progress(self) -> Progress:
+        return Progress(self.position, self.rest is None and self.position >= self.whole_at)
+
+
+class Page(NamedTuple):
+    """Rows of a whole replica at a position. The next page begins at the key `rest`, if there is one."""
+
+    position: int
+    rows: Sequence[tuple[bytes, bytes]]
+    rest: bytes | None
+
+
+def read_mark(database: Connection, cluster: bytes | None) -> Mark:
+    """Raises `OSError` if the replica is not of this cluster, whose revisions would mean something else. None: any cluster."""
+    row = database.execute("SELECT * FROM mark").fetchone()
+    mark = Mark(cluster or b"") if row is None else Mark(*row)
+    if cluster not in (None, mark.cluster):
+        raise OSError(f"{FILE} belongs to another cluster. Stop this node, and move {FILE}* away")
+    return mark
+
+
+def read_progress(database: Connection, cluster: bytes) -> Progress:
+    return read_mark(database, cluster).progress()
+
+
+def write_mark(database: Connection, mark: Mark) -> Mark:
+    database.execute("DELETE FROM mark")
+    database.execute("INSERT INTO mark VALUES (?, ?, ?, ?)", mark)
+    return mark
+
+
+def apply(database: Connection, cluster: bytes, floor: int, journal: Sequence[KeyValue]) -> Mark:
+    """Apply what is new in the journal, which must have all records above `floor` up to some revision."""
+    mark = read_mark(database, cluster)
+    if mark.position < floor:
+        return mark
+    records = after(mark.position, journal)
+    if mark.rest is not None:  # the next page must not be older than this replica
+        records = [one for one in records if one.mod_revision <= mark.whole_at]
+    for record in records:
+        prefix, changes = prefix_of(record.value), changes_of(record.value)
+        if changes is None:
+            database.execute("DELETE FROM rows WHERE key >= ? AND key < ?", (prefix, _end(prefix)))
+        for part, value in (changes or {}).items():
+            if value is None:
+                database.execute("DELETE FROM rows WHERE key = ?", (prefix + part,))
+            else:
+                database.execute("INSERT OR REPLACE INTO rows VALUES (?, ?)", (prefix + part, value))
+    return write_mark(database, mark._replace(position=records[-1].mod_revision)) if records else mark
+
+
+def read_page(database: Connection, cluster: bytes, floor: int, prefix: bytes, start: bytes) -> Page | None:
+    """The first rows with a prefix, from the key `start` on. None unless the replica is whole, and at or above `floor`."""
+    progress = read_progress(database, cluster)
+    if not progress.is_current(floor):
+        return None
+    query = "SELECT key, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
+    rows: list[tuple[bytes, bytes]] = []
+    page_bytes = 0
+    for key, value in database.execute(query, (max(prefix, start), _end(prefix))):
+        if len(rows) >= PAGE_ROWS or page_bytes >= PAGE_BYTES:
+            return Page(progress.position, rows, key)
+        rows.append((key, value))
+        page_bytes += len(key) + len(value)
+    return Page(progress.position, rows, None)
+
+
+def store_page(database: Connection, mark: Mark, page: Page) -> Mark:
+    """Store the page that begins at `mark.rest`. With the first one, the replica begins again."""
+    assert mark.rest is not None and page.position >= mark.position
+    if mark.rest == b"":
+        database.execute("DELETE FROM rows")
+        mark = mark._replace(position=page.position)
+    database.executemany("INSERT OR REPLACE INTO rows VALUES (?, ?)", page.rows)
+    return write_mark(database, mark._replace(whole_at=max(mark.whole_at, page.position), rest=page.rest))
+
+
+def check_file(path: Path, cluster: bytes | None, floor: int) -> None:
+    """Raise `OSError` unless the file is a current replica. It blocks, as does `restore_file`."""
+    try:
+        with closing(_read_only(path)) as database:
+            current = read_mark(database, cluster).progress().is_current(floor)
+    except sqlite3.Error as error:
+        raise OSError(f"{path}: {error}") from error
+    if not current:
+        raise OSError(f"{path} is incomplete, or older than the store")
+
+
+def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyValue], mark: Mark) -> None:
+    """Copy a current replica for a new cluster, apply the old journal to it, and give it this mark. Raises `OSError`."""
+    try:
+        with closing(_read_only(source)) as old, closing(sqlite3.connect(target)) as new:
+            old.backup(new)
+            new.executescript(SCHEMA)
+            with new:  # until this commits, the copy is of the old cluster, so no node uses it
+                if not apply(new, read_mark(new, None).cluster, floor, journal).progress().is_current(floor):
+                    raise OSError(f"{source} has changed")
+                write_mark(new, mark)
+    except sqlite3.Error as error:
+        raise OSError(f"cannot copy {source} to {target}: {error}") from error
+
+
+def _read_only(path: Path) -> Connection:
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)
+
+
+def _end(prefix: bytes) -> bytes:
+    """The first key above all with this prefix. No key begins with 0xff, because no owner is that long."""
+    head = prefix.rstrip(b"\xff")
+    return head[:-1] + bytes([head[-1] + 1]) if head else b"\xff"

@@ -1,0 +1,285 @@
+"""States in SQLite on the disks of the nodes that keep the log: `Node(states="voters")`.
+
+A write is one transaction in the coordination store, which raises the fence and adds a record to the journal (`journal.py`).
+Each node with the log applies the journal to its replica (`replica.py`). The leader deletes the records that the replicas have.
+
+Invariants:
+
+* An acknowledged change is in the journal, or was in the replicas of a majority of the voters when the floor passed it.
+* A read takes rows only from whole replicas of this cluster that are at or above the floor, and replays the journal on them.
+  So whatever happens to voters and their disks, it returns every acknowledged change, or raises.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from math import inf
+from typing import Any
+
+from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store, StoreError, unchanged
+from quorate.core import ProcessNode, QuorateError, sleep, timeout
+from quorate.core.processes.calls import Request
+from quorate.core.processes.kernel import node_itself
+from quorate.registry.records.txn_groups import TxnGroups
+
+from . import journal, replica
+from .journal import FENCES, FLOOR, RECORDS, Progress, sized
+from .port import Changes, Fence, stale
+from .replica import Mark, Page
+from .sqlite import Database
+
+log = logging.getLogger("quorate.registry")
+
+ROUND_S = 0.2
+ASK_S = 2.0  # for the reply of a replica
+_PROGRESS, _PAGE = "quorate.states.progress", "quorate.states.page"  # services of a node
+
+
+class Replicas:
+    """Asks the replicas of a cluster. `cluster()` is its id, and `keepers()` are the nodes that are known to keep its log."""
+
+    def __init__(
+        self,
+        node: ProcessNode,
+        store: Store,
+        cluster: Callable[[], bytes],
+        keepers: Callable[[], Sequence[str]],
+    ) -> None:
+        self.node = node
+        self.store = store
+        self.cluster = cluster
+        self.keepers = keepers
+        self._source = node.name  # of the last page
+
+    def floor(self) -> int:
+        """The floor in this node's copy of the store."""
+        return journal.floor_in(self.store.peek(FLOOR).value)
+
+    async def progress(self, names: Sequence[str]) -> dict[str, Progress | None]:
+        """How far the replicas of these nodes are. None for a node that is not linked, or has no replica that works."""
+        linked = [name for name in names if name == self.node.name or self.node.is_linked(name)]
+        replies = await asyncio.gather(*(self._ask(name, _PROGRESS) for name in linked))
+        found = {name: Progress(*reply) for name, reply in zip(linked, replies, strict=True) if reply}
+        return {name: found.get(name) for name in names}
+
+    async def lacking(self, names: Sequence[str]) -> list[str]:
+        """Those of these nodes that cannot show a current replica, although the journal alone is not enough."""
+        found, floor = await self.progress(names), self.floor()
+        return [name for name, one in found.items() if floor and not (one and one.is_current(floor))]
+
+    async def page(self, floor: int, prefix: bytes, start: bytes) -> Page:
+        """A page of any replica that is at or above `floor`. Raises `OSError`."""
+        node, names = self.node, self.keepers()
+        for name in sorted(names, key=lambda n: (n != node.name, n != self._source, not node.is_linked(n))):
+            if reply := await self._ask(name, _PAGE, floor, prefix, start):
+                self._source = name
+                return Page(*reply)
+        raise OSError(f"none of {', '.join(names)} has replied with a current replica of the states")
+
+    async def _ask(self, name: str, service: str, *args: object) -> Any:
+        with suppress(QuorateError):
+            return await self.node.kernel.call(node_itself(name), service, (self.cluster(), *args), {}, ASK_S)
+        return None
+
+
+class VoterStates:
+    """A `StateStore`. See the module. `database` is for this node's replica; a member has none."""
+
+    name = "the voters"
+
+    def __init__(self, replicas: Replicas, database: Database | None) -> None:
+        self._replicas = replicas
+        self._database = database
+        self._node, self._store = replicas.node, replicas.store
+        self._clock = replicas.node.runtime.clock
+        self._groups = TxnGroups(self._store, self._clock, self._start)
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._progress = Progress(0, False)  # of this node's replica
+        self._problem = ""  # of the last attempt to keep it up
+        self._journal_bytes, self._measured_at = 0, -inf
+        if database is not None:
+            self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
+            self._node.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
+            self._start(self._keep_up(database))
+            self._start(self._keep_trimming())
+
+    # The port
+
+    async def fence(self, owner: bytes) -> Fence | None:
+        item = await self._store.get(FENCES + owner)
+        return None if item is None else Fence.parse(item.value.decode())
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        prefix = sized(owner) + sized(key)
+        records = await self._store.range(RECORDS + sized(owner))
+        floor = self._replicas.floor()
+        parts: dict[bytes, bytes] = {}
+        start = prefix if floor else None  # without a floor, the journal has everything
+        while start is not None:
+            _, rows, start = await self._replicas.page(floor, prefix, start)
+            parts.update((row[len(prefix) :], value) for row, value in rows)
+        for record in journal.after(floor, records):
+            if prefix.startswith(journal.prefix_of(record.value)):
+                _replay(parts, journal.changes_of(record.value))
+                await asyncio.sleep(0)
+        head = await self._store.get(FENCES + owner)
+        if head is not None and head.mod_revision > records.revision:  # a page may be later than the records
+            raise OSError("the state was written while it was being read")
+        return parts
+
+    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        if changes and self._store.peek(FENCES + owner).value is None and await self.fence(owner) is None:
+            raise stale(self, fence)
+        record = journal.encode_record(sized(owner) + sized(key), changes) if changes else None
+        await self._write(owner, fence, record)
+
+    async def delete(self, owner: bytes, fence: Fence) -> None:
+        await self._write(owner, fence, journal.encode_record(sized(owner), None))
+
+    async def close(self) -> None:
+        for service in (_PROGRESS, _PAGE):
+            self._node.kernel.services.pop(service, None)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._database is not None:
+            await self._database.close()
+
+    async def _write(self, owner: bytes, fence: Fence, record: bytes | None) -> None:
+        if record is not None:
+            if self._size_bytes() >= journal.LIMIT_BYTES:
+                raise Overloaded(
+                    "the journal of the states is full, because no majority of the voters has applied it; nothing happened. "
+                    'See `quorate status` on each of them, and start all with states="voters"'
+                )
+            self._journal_bytes += len(record) + journal.RECORD_BYTES
+        key = FENCES + owner
+        head = self._store.peek(key).value  # if it is out of date, the fence is only higher
+        while head is None or Fence.parse(head.value.decode()) <= fence:
+            revision = 0 if head is None else head.mod_revision
+            then: list[Op] = [Put(key, fence.text().encode())]
+            if record is not None:
+                then.append(Put(RECORDS + sized(owner) + revision.to_bytes(8, "big"), record))
+            result = await self._groups.txn(
+                self._store.session.id, [unchanged(key, revision)], then, [Get(key)]
+            )
+            if result.succeeded:
+                return
+            [head] = result.results
+        raise stale(self, fence)
+
+    def _size_bytes(self) -> int:
+        """The size of the journal, without what other nodes have added in the last round."""
+        if (now := self._clock.monotonic()) >= self._measured_at + ROUND_S:
+            self._journal_bytes = journal.size_bytes(self._store.peek_range(RECORDS).value)
+            self._measured_at = now
+        return self._journal_bytes
+
+    # This node's replica
+
+    def why_not_current(self) -> str:
+        """Why this node should have a current replica but has none, as a text for users; or ""."""
+        if self._database is None or self._progress.is_current(self._replicas.floor()):
+            return ""
+        return f"it has no current replica of the states: {self._problem or 'it is catching up'}"
+
+    async def wait_for_copies(self, limit_s: float) -> None:
+        """Wait while other voters are copying, because they may need this node's replica for that."""
+        with suppress(TimeoutError):
+            async with timeout(self._clock, max(0.0, limit_s)):
+                while self._database is not None and not self.why_not_current():
+                    found = await self._replicas.progress(self._store.status().voters)
+                    if all(one is None or one.is_current(self._replicas.floor()) for one in found.values()):
+                        break
+                    await sleep(self._clock, ROUND_S)
+
+    async def _keep_up(self, database: Database) -> None:
+        while True:
+            try:
+                while (cluster := self._replicas.cluster()) and await self._advance(database, cluster):
+                    self._problem = ""
+                self._problem = ""
+            except OSError as error:
+                if self._problem != str(error):
+                    log.warning("%s has no current replica of the states: %s", self._node.name, error)
+                self._progress, self._problem = Progress(0, False), str(error)
+            await sleep(self._clock, ROUND_S)
+
+    async def _advance(self, database: Database, cluster: bytes) -> bool:
+        """Apply the journal. If rows are missing, also copy a page, and return True. Raises `OSError`."""
+        floor, records = self._replicas.floor(), self._store.peek_range(RECORDS).value
+        mark = await database.run(lambda rows: replica.apply(rows, cluster, floor, records))
+        self._progress = mark.progress()
+        if mark.position < floor:
+            mark = Mark(cluster, floor, rest=b"")  # the old rows stay until another replica has replied
+        if mark.rest is None:
+            return False
+        page = await self._replicas.page(mark.position, b"", mark.rest)
+        if mark.rest == b"":
+            log.info("%s copies the states from another node", self._node.name)
+        await database.run(lambda rows: replica.store_page(rows, mark, page))
+        return True
+
+    def _serve(self, database: Database, read: Callable[..., Any], request: Request) -> None:
+        async def reply() -> None:
+            result = None
+            with suppress(OSError):  # also `TimeoutError`; `_keep_up` reports a file that has failed
+                async with timeout(self._clock, ASK_S):
+                    result = await database.run(lambda rows: read(rows, *request.args))
+            request.reply(result and tuple(result))
+
+        cluster = self._replicas.cluster()
+        if cluster and request.args[0] == cluster:
+            self._start(reply())
+        else:
+            request.reply(None)
+
+    # The journal
+
+    async def _keep_trimming(self) -> None:
+        while True:
+            await sleep(self._clock, ROUND_S)
+            # The leader may have been started with other `states`.
+            if self._size_bytes() > (0 if self._store.leads() else journal.LIMIT_BYTES * 3 // 4):
+                with suppress(StoreError):
+                    await self._trim()
+
+    async def _trim(self) -> None:
+        """Raise the floor, then delete the records up to it. Nobody reads those, so their order does not matter."""
+        store = self._store
+        item = await store.get(FLOOR)  # from now on, this node knows the present voters
+        voters = store.status().voters
+        found = await self._replicas.progress(self._replicas.keepers())
+        before = journal.floor_in(item)
+        floor = journal.next_floor(before, store.peek_range(RECORDS).value, voters, found)
+        if floor > before and voters == store.status().voters:
+            await store.txn([unchanged(FLOOR, item.mod_revision if item else 0)], [Put(FLOOR, b"%d" % floor)])
+        floor = self._replicas.floor()
+        old = [Delete(one.key) for one in store.peek_range(RECORDS).value if one.mod_revision <= floor]
+        deletions: list[Awaitable[object]] = [
+            store.txn([], old[start : start + OPS_LIMIT]) for start in range(0, len(old), OPS_LIMIT)
+        ]
+        await asyncio.gather(*deletions, return_exceptions=True)  # what is left is deleted in the next round
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._node.kernel.loop.create_task(work, context=Context())
+        self._tasks[task] = None
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        del self._tasks[task]
+        if not task.cancelled() and task.exception() is not None:
+            log.error("bug in quorate: %r failed", task.get_name(), exc_info=task.exception())
+
+
+def _replay(parts: dict[bytes, bytes], changes: Changes | None) -> None:
+    if changes is None:
+        parts.clear()
+    for part, value in (changes or {}).items():
+        if value is None:
+            parts.pop(part, None)
+        else:
+            parts[part] = value
