@@ -46,9 +46,9 @@ Deviations from the paper and the dissertation
   connection to the leader broke (`unreachable`). Such replicas campaign in turns, in the order of their ids.
 * CheckQuorum (dissertation 6.2) is continuous: a leader steps down as soon as the last replies of a quorum are an
   election timeout old.
-* A leader also steps down if replies keep arriving, but for `LAG_PATIENCE` election timeouts no quorum has replied to a
-  round of the last `LAG_LIMIT` election timeouts. Otherwise, a node that reads slowly would lead without committing in
-  time. Late replies are excused while a snapshot or a full batch is in flight to their sender.
+* A leader also steps down if the replies of a quorum keep taking too long on their way back, which the followers' clocks
+  in the replies show. Otherwise, a node that reads slowly would lead without committing in time. If it has
+  lagged before within `LAG_MEMORY` election timeouts, it stays: the cause may be a load that any leader would have.
 * A message raises the term by at most `TERM_STEP_LIMIT`, and is dropped if it is more than `TERM_LEAD_LIMIT` ahead.
   Otherwise, one message with the highest possible term would prevent all further elections. A snapshot is dropped beyond
   `INDEX_LEAD_LIMIT`.

@@ -96,11 +96,13 @@ class Follower:
         self._verified(entries.last_index, message.commit_index)
         self._acknowledge(sender, message.round, entries.last_index)
 
-    def handle_heartbeat(self, sender: NodeId, message: Heartbeat) -> None:
+    def handle_heartbeat(self, sender: NodeId, message: Heartbeat, clock_ms: int = 0) -> None:
         self._verified(self.verified_index, message.commit_index)
         if message.round:
             journal = self._journal
-            reply = HeartbeatReply(message.term, message.round, journal.commit_index, journal.applied_index)
+            reply = HeartbeatReply(
+                message.term, message.round, journal.commit_index, journal.applied_index, clock_ms
+            )
             self._journal.send(sender, reply)
 
     def handle_snapshot_chunk(self, sender: NodeId, message: SnapshotChunk) -> None:

@@ -10,7 +10,7 @@ sent after the read.
 
 from collections import deque
 from collections.abc import Sequence
-from math import ceil
+from math import ceil, inf
 
 from .config import RaftConfig
 from .core import Patience
@@ -34,10 +34,32 @@ DISK_PATIENCE = 4
 """A leader steps down when it has waited for its own disk for this many election timeouts."""
 
 LAG_LIMIT = 2
-"""A reply is prompt if it arrives within this many election timeouts of its round."""
+"""A reply is late if it takes more than this many election timeouts to reach the leader."""
 
 LAG_PATIENCE = 4
-"""A leader steps down when no quorum has replied promptly for this many election timeouts."""
+"""A leader lags when it has had only late replies from a quorum for this many election timeouts."""
+
+LAG_MEMORY = 600
+"""A leader that lags steps down, unless it has already lagged within this many election timeouts."""
+
+
+class LagMemory:
+    """When a replica last lagged, in any of its leaderships.
+
+    The delay may come from a load that follows the leader, such as large writes that the others forward to it. Elections do
+    not help then. However long that load lasts, each replica steps down at most once.
+    """
+
+    __slots__ = ("_span_s", "_until")
+
+    def __init__(self, election_s: float) -> None:
+        self._span_s = LAG_MEMORY * election_s
+        self._until = -inf
+
+    def record(self, now: float) -> bool:
+        """Record that the replica lags. Returns True if that is new, so that it should step down."""
+        new, self._until = now >= self._until, now + self._span_s
+        return new
 
 
 class Transfer:
@@ -69,7 +91,7 @@ class Leader:
         self._change: Change | None = None
         self._heartbeat_at = now
         self._heartbeat_due = True
-        # The round before each recent heartbeat. Heartbeats measure the lag, so a late event loop allows more of it.
+        # The round before each recent heartbeat. A reply to a later round cannot be late.
         self._recent_rounds = deque([round_], ceil(LAG_LIMIT * config.election_s / config.heartbeat_s) + 1)
         self._stall = Stall()  # of this replica's own disk
         self.forgetful: tuple[NodeId, int] | None = None  # see `Raft.take_forgetful`
@@ -186,8 +208,8 @@ class Leader:
     def tick(self, now: float) -> bool:
         """Do what is due. Returns False if this replica must step down.
 
-        That is so if no quorum has been in contact for an election timeout, if the replies of a quorum keep arriving
-        late, if its own disk hangs, or if it is no longer a voter.
+        That is so if no quorum has been in contact for an election timeout, if its own disk hangs, or if it is no
+        longer a voter.
         """
         if now >= self._step_down_at(now):
             return False
@@ -197,8 +219,6 @@ class Leader:
         if now >= self._heartbeat_at:
             silence_s = self._stall.look(self._journal.awaited) * self._config.heartbeat_s
             if silence_s >= DISK_PATIENCE * self._config.election_s:
-                return False
-            if self._lags(now):
                 return False
             self._recent_rounds.append(self.round)
             self._heartbeat_due = True
@@ -213,10 +233,11 @@ class Leader:
         """Until when a quorum must be in contact again."""
         return self.quorum_contact(now) + self._config.election_s + self._patience.extra_s
 
-    def _lags(self, now: float) -> bool:
-        """Whether no quorum has replied promptly for too long, for example because this node reads slowly.
+    def lags(self, now: float) -> bool:
+        """Whether the replies of a quorum keep taking too long to reach this replica.
 
-        Such a leader commits too late for its clients, while its heartbeats keep the others from replacing it.
+        Such a leader commits too late for its clients, while its heartbeats keep the others from replacing it. The way to
+        the followers does not count: there, heartbeats wait behind entries, whichever replica leads.
         """
         times = {peer: progress.prompt_contact for peer, progress in self.peers.items()}
         times[self._config.id] = now
@@ -406,7 +427,10 @@ class Leader:
     def answered(self, progress: Progress, round_: int, now: float) -> None:
         """Any reply in this term: the peer is alive, and had not entered a later term when it saw that round."""
         progress.contact = max(progress.contact, now)
-        if round_ > self._recent_rounds[0] or progress.receives_bulk(self._config):
+        limit_s = LAG_LIMIT * self._config.election_s
+        if round_ > self._recent_rounds[0]:
+            progress.inbound.limit(limit_s)
+        if progress.inbound.seconds <= limit_s:
             progress.prompt_contact = progress.contact
         if self._change is not None and progress.peer in self._change.lost:
             self._change = None  # this voter replies, so it has not lost its disk

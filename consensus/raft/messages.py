@@ -108,13 +108,15 @@ class Heartbeat:
 class HeartbeatReply:
     """The follower is still in this term. It knows that the entries up to `commit_index` are committed.
 
-    Its state machine has applied those up to `applied_index`.
+    Its state machine has applied those up to `applied_index`. `clock_ms` is its monotonic clock when it replied, or 0 if
+    that is not known.
     """
 
     term: int
     round: int
     commit_index: int
     applied_index: int
+    clock_ms: int = 0
 
 
 @record(frozen=True, slots=True)
@@ -164,8 +166,11 @@ Message: TypeAlias = (
 )
 
 
-def encode(message: Message) -> list[object]:
-    """The message as a list of integers, booleans, strings, bytes and lists."""
+def encode(message: Message, with_clock: bool = True) -> list[object]:
+    """The message as a list of integers, booleans, strings, bytes and lists.
+
+    Earlier versions cannot decode a `HeartbeatReply` that is encoded `with_clock`.
+    """
     match message:
         case AppendRequest(term, round_, prev_index, prev_term, commit_index, entries):
             runs = [[run.term, run.count] for run in entries.runs]
@@ -174,7 +179,9 @@ def encode(message: Message) -> list[object]:
             return [4, term, round_, success, index, hint_term]
         case Heartbeat(term, round_, commit_index):
             return [5, term, round_, commit_index]
-        case HeartbeatReply(term, round_, commit_index, applied_index):
+        case HeartbeatReply(term, round_, commit_index, applied_index, clock_ms):
+            if with_clock:
+                return [10, term, round_, commit_index, applied_index, clock_ms]
             return [6, term, round_, commit_index, applied_index]
         case VoteRequest(term, round_, last_index, last_term, pre, transfer):
             return [1, term, round_, last_index, last_term, pre, transfer]
@@ -263,7 +270,8 @@ def _decode_heartbeat(f: Sequence[object]) -> Heartbeat:
 
 def _decode_heartbeat_reply(f: Sequence[object]) -> HeartbeatReply:
     commit_index, applied_index = _number(f[3], "commit_index"), _number(f[4], "applied_index")
-    return HeartbeatReply(_term(f[1]), _number(f[2], "round"), commit_index, applied_index)
+    clock_ms = _number(f[5], "clock_ms") if len(f) > 5 else 0
+    return HeartbeatReply(_term(f[1]), _number(f[2], "round"), commit_index, applied_index, clock_ms)
 
 
 def _decode_snapshot_chunk(f: Sequence[object]) -> SnapshotChunk:
@@ -302,6 +310,7 @@ _DECODERS: dict[int, tuple[int, Callable[[Sequence[object]], Message]]] = {
     7: (6, _decode_snapshot_chunk),
     8: (6, _decode_snapshot_reply),
     9: (3, _decode_timeout_now),
+    10: (6, _decode_heartbeat_reply),
 }
 
 

@@ -11,6 +11,30 @@ from .config import RaftConfig
 from .ready import PeerProgress, PeerState
 from .types import NodeId, Snapshot
 
+DRIFT = 0.01
+"""A delay that grows at a lower rate than this is taken for a difference between the rates of the clocks."""
+
+
+class InboundDelay:
+    """How much longer the replies of one follower take to arrive than they did at best. 0 if it sends no clock."""
+
+    __slots__ = ("_arrived_at", "_sent_at", "seconds")
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self._sent_at = -inf  # by the follower's clock
+        self._arrived_at = 0.0
+
+    def observe(self, sent_at: float, now: float) -> None:
+        """A reply has arrived. The clocks have different origins, so only their advances are compared."""
+        growth_s = (now - self._arrived_at) * (1 - DRIFT) - (sent_at - self._sent_at)
+        self.seconds = max(0.0, self.seconds + growth_s)
+        self._sent_at, self._arrived_at = sent_at, now
+
+    def limit(self, round_trip_s: float) -> None:
+        """A whole round trip took at most this long. A larger delay came from a clock that was stopped or reset."""
+        self.seconds = min(self.seconds, round_trip_s)
+
 
 class Progress:
     """The state of replication to `peer`."""
@@ -24,6 +48,7 @@ class Progress:
         "commit_sent",
         "contact",
         "fresh_round",
+        "inbound",
         "match_index",
         "next_index",
         "nudge",
@@ -42,7 +67,8 @@ class Progress:
         self.applied_index = 0
         self.next_index = next_index
         self.contact = now  # at first, it has time to reply
-        self.prompt_contact = now  # the same, without replies that were late for no known reason
+        self.prompt_contact = now  # the same, without replies that were late on their way here
+        self.inbound = InboundDelay()
         self.acked_round = 0  # latest round that it replied to
         self.asked_round = 0  # round of the last entries, probe or chunks sent; 0: no reply is awaited
         self.fresh_round = 0  # refusals of earlier rounds are about messages that no longer matter
@@ -102,10 +128,6 @@ class Progress:
             and len(self._inflight) < config.max_inflight
             and self._inflight_bytes < config.max_inflight_bytes
         )
-
-    def receives_bulk(self, config: RaftConfig) -> bool:
-        """Whether a snapshot or a full batch is in flight. That delays its replies, whichever replica leads."""
-        return self.state is PeerState.SNAPSHOT or self._inflight_bytes >= config.max_batch_bytes
 
     def sent(self, last_index: int, size_bytes: int, commit_index: int, round_: int) -> None:
         """Entries up to `last_index` were sent, with `size_bytes` of data."""

@@ -12,9 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from .config import RaftConfig
 from .core import Core
 from .follower import Follower
-from .leader import Leader
+from .leader import LagMemory, Leader
 from .membership import VoteResult, vote_result
 from .messages import (
+    LIMIT,
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -44,6 +45,7 @@ class Raft(Core):
         super().__init__(config, recovered, rng, now)
         self._role = Role.FOLLOWER
         self._leader: Leader | None = None
+        self._lagged = LagMemory(config.election_s)
         self._votes: dict[NodeId, bool] = {}
         self._leaderless = 0  # terms since it has last heard from a leader, or has been one
         alone = self.configuration.electorate == {config.id}
@@ -104,7 +106,7 @@ class Raft(Core):
         self._fresh = True
         self._election_at += self._patience.observe(now, late_s)
         if self._leader is not None:
-            if not self._leader.tick(now):
+            if not self._leader.tick(now) or (self._leader.lags(now) and self._lagged.record(now)):
                 self._become_follower(self.term, now)
         elif now >= self._election_at:
             self._timeout_s = self._draw_timeout()
@@ -148,6 +150,8 @@ class Raft(Core):
             self._violations += 1
             return
         progress = leader.peers[sender]
+        if isinstance(message, HeartbeatReply) and message.clock_ms:
+            progress.inbound.observe(message.clock_ms / 1000, now)
         leader.answered(progress, message.round, now)
         match message:
             case AppendReply():
@@ -179,7 +183,7 @@ class Raft(Core):
             case AppendRequest():
                 follower.handle_append(sender, message)
             case Heartbeat():
-                follower.handle_heartbeat(sender, message)
+                follower.handle_heartbeat(sender, message, int(now * 1000) % LIMIT)
             case SnapshotChunk():
                 follower.handle_snapshot_chunk(sender, message)
             case TimeoutNow():

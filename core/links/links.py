@@ -241,6 +241,11 @@ class Links:
         """Return a copy of the peers that are linked now, by name."""
         return MappingProxyType({link.peer.name: link.peer for link in self._peers.links()})
 
+    def peer(self, name: str) -> Peer | None:
+        """Return this peer if it is linked now."""
+        entry = self._peers.get(name)
+        return entry.link.peer if entry is not None and entry.link is not None else None
+
     def open_connections(self) -> int:
         """Return the number of TCP connections: two per link, and those of handshakes and clients."""
         return len(self._endpoint.connections)

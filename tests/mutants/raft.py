@@ -423,10 +423,24 @@ MUTANTS = (
     ),
     Mutant(
         "a leader that reads its replies late leads on",
-        "leader.py",
-        "if self._lags(now):",
-        "if False:",
+        "raft.py",
+        "self._leader.lags(now) and",
+        "False and",
         first="test_lag.py::test_a_leader_that_reads_its_replies_late_is_replaced_for_good",
+    ),
+    Mutant(
+        "a delay on the way to the followers deposes the leader",
+        "leader.py",
+        "if progress.inbound.seconds <= limit_s:",
+        "if round_ > self._recent_rounds[0]:",
+        first="test_lag.py::test_a_leader_stays_while_its_heartbeats_wait_behind_its_own_entries",
+    ),
+    Mutant(
+        "a load that follows the leader causes one election after another",
+        "raft.py",
+        " and self._lagged.record(now)",
+        "",
+        first="test_lag.py::test_a_delay_that_every_leader_has_deposes_each_replica_at_most_once",
     ),
     Mutant(
         "a candidacy after the other while the disk hangs",

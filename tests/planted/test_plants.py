@@ -107,7 +107,7 @@ def a_leader_steps_down_when_its_disk_hangs() -> bool:
     while leads and now < 60.0:
         now += 0.1
         for peer in leading.peers.values():
-            peer.contact = peer.prompt_contact = now
+            peer.contact = now
         leads = leading.tick(now)
     return not leads
 

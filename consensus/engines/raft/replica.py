@@ -92,6 +92,7 @@ class Replica:
     """Drives one `Raft` with its storage and state machine. All methods are for the loop's thread.
 
     `send(peer, payload)` passes a message to the network. It may drop the message, and must not raise.
+    `reads_clocks(peer)` says whether that peer can decode a clock in the reply to a heartbeat.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class Replica:
         machine: StoreMachine,
         clock: Clock,
         send: Callable[[NodeId, bytes], object],
+        reads_clocks: Callable[[NodeId], bool],
         listener: ReplicaListener,
         snapshot_after_bytes: int,
         random: Callable[[], float],
@@ -111,6 +113,7 @@ class Replica:
         self._applier = Applier(clock, machine, self._slice_applied, listener.on_swept, self.fail)
         self._clock = clock
         self._send = send
+        self._reads_clocks = reads_clocks
         self._listener = listener
         self._snapshot_after_bytes = snapshot_after_bytes
         self._random = random
@@ -377,11 +380,11 @@ class Replica:
         """Do what `Ready` requests, in its order: write, send, apply, answer reads."""
         if ready.write_seq:
             self._write(ready)
-        packed: dict[int, bytes] = {}  # one message may be addressed to several peers
+        packed: dict[int, bytes] = {}  # entries may be addressed to several peers
         for peer, message in ready.messages:
             payload = packed.get(id(message))
             if payload is None:
-                payload = packed[id(message)] = seal(encode(message))
+                payload = packed[id(message)] = seal(encode(message, self._reads_clocks(peer)))
             self._send(peer, payload)
         if ready.committed is not None:
             self._applier.take(ready.committed)

@@ -47,7 +47,7 @@ from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.store import StoreStatus
-from quorate.consensus.transport import StoreChannel, Transport, unseal
+from quorate.consensus.transport import RAFT_CLOCK, StoreChannel, Transport, unseal
 from quorate.core import SYNC_LIMIT_S, Clock, ConfigError, DecodeError, Entropy, TooLarge, sleep
 
 from .detours import Detours
@@ -110,6 +110,7 @@ class RaftStore(StoreClient):
             machine=parts.machine,
             clock=clock,
             send=self._send_raft,
+            reads_clocks=lambda voter: transport.supports(name_of(voter), RAFT_CLOCK),
             listener=self,
             snapshot_after_bytes=config.snapshot_after_bytes,
             random=entropy.random,

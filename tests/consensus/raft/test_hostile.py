@@ -65,7 +65,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     ),
     st.builds(AppendReply, terms, numbers, flags, numbers, numbers),
     st.builds(Heartbeat, terms, numbers, numbers),
-    st.builds(HeartbeatReply, terms, numbers, numbers),
+    st.builds(HeartbeatReply, terms, numbers, numbers, clock_ms=numbers),
     st.builds(SnapshotChunk, terms, numbers, metas, st.integers(0, 2), st.binary(max_size=2)),
     st.builds(SnapshotReply, terms, numbers, flags, numbers, numbers),
     st.builds(TimeoutNow, terms, numbers),

@@ -5,7 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus.raft import PeerState, Raft, Role
+from quorate.consensus.raft import Raft, Role, decode, encode
+from quorate.consensus.raft.messages import HeartbeatReply
 
 from .harness import ELECTION_S, HEARTBEAT_S, Cluster, Packet
 
@@ -13,20 +14,28 @@ STEP_S = HEARTBEAT_S * 1.001  # every step has a heartbeat, however the times ar
 
 
 class SlowReader:
-    """A cluster that `a` leads. What is sent to `a` waits in a queue; everything else arrives immediately."""
+    """A cluster that `a` leads. The messages that `waits` selects wait in a queue; all others arrive immediately."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.queue: deque[tuple[float, Packet]] = deque()
         self.lag_s = 0.0
+        self.waits: Callable[[Packet], bool] = lambda packet: packet.to == "a"
+        self.moves = False  # the queue is the leader's, so it begins anew after an election
+        self.rate = 1.0  # of the clocks of the others
 
     def run(self, timeouts: float, lag: float, late_s: float = 0.0, each: Callable[[], object] = int) -> None:
         """Let election timeouts pass. The queue grows to `lag` timeouts, slowly enough that `a` keeps receiving."""
         cluster = self.cluster
         for _ in range(round(timeouts * ELECTION_S / STEP_S)):
+            if self.moves and not self.leaders():
+                self.lag_s = 0.0
             self.lag_s = min(lag * ELECTION_S, self.lag_s + STEP_S / 2)
             for node_id in cluster.nodes:
-                cluster.advance(node_id, STEP_S, late_s if node_id == "a" else 0.0)
+                if node_id == "a":
+                    cluster.advance(node_id, STEP_S, late_s)
+                else:
+                    cluster.advance(node_id, STEP_S * self.rate)
                 cluster.pump(node_id)
                 cluster.sync(node_id)
                 cluster.pump(node_id)
@@ -34,13 +43,13 @@ class SlowReader:
             now = cluster.nodes["a"].now
             while cluster.network:
                 packet = cluster.network.pop(0)
-                if packet.to == "a":
+                if self.waits(packet):
                     self.queue.append((now, packet))
                 else:
                     cluster.hand(packet.sender, packet.to, packet.message)
             while self.queue and self.queue[0][0] + self.lag_s <= now:
                 packet = self.queue.popleft()[1]
-                cluster.hand(packet.sender, "a", packet.message)
+                cluster.hand(packet.sender, packet.to, packet.message)
 
     def leaders(self) -> list[tuple[str, int]]:
         cluster = self.cluster
@@ -101,22 +110,50 @@ def test_a_leader_stays_if_only_the_disks_of_its_followers_are_slow() -> None:
     assert slow.leaders() == [("a", 1)]
 
 
-def test_a_leader_stays_while_replies_wait_behind_large_batches() -> None:
+def test_a_leader_that_reads_late_is_replaced_also_while_large_entries_are_in_flight() -> None:
     slow = led_by_a(max_batch_bytes=100)
-    slow.run(12, 3, each=lambda: slow.cluster.role("a") is Role.LEADER and slow.cluster.propose("a", size=50))
+    slow.run(
+        14, 100, each=lambda: slow.cluster.role("a") is Role.LEADER and slow.cluster.propose("a", size=150)
+    )
+    ((leader, _),) = slow.leaders()
+    assert leader != "a"
+
+
+@pytest.mark.parametrize("rate", [1.0, 0.995])
+def test_a_leader_stays_while_its_heartbeats_wait_behind_its_own_entries(rate: float) -> None:
+    """At the lower rate, the clocks of the followers lose more than `LAG_LIMIT` election timeouts."""
+    slow = led_by_a()
+    slow.waits = lambda packet: packet.sender == "a"
+    slow.rate = rate
+    slow.run(15 if rate == 1 else 450, 5)
     assert slow.leaders() == [("a", 1)]
 
 
-def test_a_leader_stays_while_its_quorum_receives_a_snapshot_slowly() -> None:
-    """The follower would drop what it has received in every new term, so the snapshot would never be complete."""
-    slow = led_by_a(snapshot_chunk_bytes=8, trailing_entries=0)
-    cluster = slow.cluster
-    cluster.cut("b", "ac")
-    cluster.propose("a", size=20_000)
-    cluster.outwait("a")
-    cluster.snapshot("a")
-    cluster.heal()
-    cluster.cut("c", "ab")
-    slow.run(12, 3)
+def test_a_leader_stays_if_the_clocks_of_its_followers_stop() -> None:
+    slow = led_by_a()
+    slow.rate = 0.0
+    slow.run(10, 0)
     assert slow.leaders() == [("a", 1)]
-    assert cluster["a"].progress()["b"].state is PeerState.SNAPSHOT
+
+
+def test_a_delay_that_every_leader_has_deposes_each_replica_at_most_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.consensus.raft.leader.LAG_MEMORY", 50)
+    slow = led_by_a()
+    slow.waits = lambda packet: slow.cluster.role(packet.to) is Role.LEADER
+    slow.moves = True
+    slow.run(60, 3)
+    ((leader, term),) = slow.leaders()
+    assert term > 1
+    slow.run(60, 3)
+    assert slow.leaders() == [(leader, term)]
+    slow.run(55, 0)
+    slow.run(14, 3)  # after a calm period, it is a new problem
+    assert slow.cluster[leader].term > term
+
+
+def test_a_reply_for_an_earlier_version_has_no_clock() -> None:
+    encoded = encode(HeartbeatReply(3, 9, 4, 2, 1500), with_clock=False)
+    assert encoded == [6, 3, 9, 4, 2]
+    assert decode(encoded) == HeartbeatReply(3, 9, 4, 2, 0)

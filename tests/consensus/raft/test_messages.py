@@ -31,7 +31,7 @@ EXAMPLES: list[Message] = [
     AppendRequest(1, 8, 0, 0, 0, EntryBatch(1, (), [])),
     AppendReply(3, 8, False, 4, 1),
     Heartbeat(3, 0, 4),
-    HeartbeatReply(3, 9, 4, 3),
+    HeartbeatReply(3, 9, 4, 3, 1500),
     SnapshotChunk(3, 9, META, 96, b"last"),
     SnapshotReply(3, 9, True, 9, 100),
     TimeoutNow(3, 10),
@@ -77,7 +77,7 @@ APPEND, CHUNK = EXAMPLES[2], EXAMPLES[7]
         17,
         b"bytes",
         [0, 1, 1],
-        [10, 1, 1],
+        [11, 1, 1],
         [True, 3, 7, 12, 2, True, False],
         change((1,), 0, APPEND),  # no term 0
         change((6,), [[2, 1], [3, 1]], APPEND),  # terms for two of three entries

@@ -328,6 +328,9 @@ async def open_alone(
         def linked(self) -> list[str]:
             return []
 
+        def supports(self, peer: str, feature: str) -> bool:
+            return False
+
         def elsewhere(self) -> dict[str, bytes]:
             return {}
 
