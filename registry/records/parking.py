@@ -6,8 +6,8 @@ owner has it. The file is rewritten when much of it is obsolete, and removed whe
 that is too large for the store has a file of its own, to which its record refers (`state_files.py`).
 
 This node is the authority over a state until the store says that a later owner has it (see
-`earlier_states.py`). Once `written` has returned, a state is in the file, unless the disk has failed. A
-damaged file is copied before it is replaced.
+`earlier_states.py`). Once `written` has returned, a state is in the file, unless the disk has failed. A large
+state that does not fit keeps no other state off the disk. A damaged file is copied before it is replaced.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import hashlib
 import logging
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
 
@@ -31,7 +32,11 @@ PATH = f"{DIRECTORY}/states.log"
 SLICE_BYTES = 1024 * 1024  # appended in one turn of the loop
 ENCODED_BYTES = 64 * 1024  # encoded again in one turn of the loop, when the file is rewritten
 WASTE_BYTES = 4 * 1024 * 1024  # of obsolete records, before the file is rewritten
+RETRIES_LIMIT = 64  # calls of `retry` between two attempts to write a large state, at most
 _HEAD = struct.Struct(">II")
+_CUT_OFF = "its last record is cut off"
+
+Key = tuple[bytes, int]  # the name and the fence of a state
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,12 +104,12 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int
     start = 0
     while start < len(data):
         if len(data) < start + _HEAD.size:
-            raise DecodeError("its last record is cut off")
+            raise DecodeError(_CUT_OFF)
         length, checksum = _HEAD.unpack_from(data, start)
         end = start + _HEAD.size + length
         body = data[start + _HEAD.size : end]
         if len(body) != length:
-            raise DecodeError("its last record is cut off")
+            raise DecodeError(_CUT_OFF)
         if crc32c.crc32c(body) != checksum:
             raise DecodeError(f"the checksum of the record at byte {start} is wrong")
         match unpack(body):
@@ -132,6 +137,15 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int
         start = end
 
 
+def _ends_with_record(data: bytes) -> bool:
+    """Whether the end of a damaged file is a complete record. Then a loss of power has not cut it off."""
+    for length in range(1, len(data) - _HEAD.size + 1):
+        found, checksum = _HEAD.unpack_from(data, len(data) - length - _HEAD.size)
+        if found == length and crc32c.crc32c(data[-length:]) == checksum:
+            return True
+    return False
+
+
 def _record(body: object) -> bytes:
     packed = pack(body)
     return _HEAD.pack(len(packed), crc32c.crc32c(packed)) + packed
@@ -144,16 +158,22 @@ class Parking:
         self._disk = disk
         self._states: dict[bytes, dict[int, ParkedState]] = {}
         self._count = 0
-        self._large: dict[tuple[bytes, int], ParkedState] = {}  # the states with files, by name and fence
+        self._large: dict[Key, ParkedState] = {}  # the states with files
+        # Those on disk. Each stays there until the state that replaces it is on disk too.
+        self._recorded: dict[Key, ParkedState] = {}
+        self._recording: dict[Key, ParkedState] = {}  # those in the present write
+        self._left_out: dict[Key, ParkedState] = {}  # those whose files could not be written
+        self._retries = 0
         self._files = None if disk is None else StateFiles(disk)
         self._unwritten: list[bytes | ParkedState] = []  # records, and states whose files come first
         self._writing = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None  # the next write, which all present callers await
         self._file: File | None = None
         self._waste_bytes = 0
-        self.failed = False  # the last write failed, so the next one writes everything
+        self.failed = False  # the last write failed or left a state out
         self.any_aside = False  # a state was set aside
         self._damaged = b""  # the content of the file, if part of it could not be read
+        self._keeps_files = False  # the damage may concern the files of large states
         if disk is not None:
             self._load(disk)
 
@@ -182,6 +202,10 @@ class Parking:
         """The interim states."""
         return [state for state in self._large.values() if state.interim]
 
+    def is_unwritten(self, name: bytes, fence: int) -> bool:
+        """Whether this ownership has a large state here, and there is a disk that has no state of it yet."""
+        return self._disk is not None and (name, fence) in self._large and (name, fence) not in self._recorded
+
     def __len__(self) -> int:
         return self._count
 
@@ -206,22 +230,33 @@ class Parking:
         if not states:
             del self._states[name]
         self._forget(state)
+        self._recorded.pop((name, fence), None)
+        self._recording.pop((name, fence), None)
         self._unwritten.append(_record([name, fence]))
 
     def _forget(self, state: ParkedState) -> None:
         self._count -= 1
         self._large.pop((state.name, state.fence), None)
+        self._left_out.pop((state.name, state.fence), None)
         self._waste_bytes += len(state.data) + len(state.checkpoint or b"") + len(state.in_doubt or b"")
 
     async def written(self) -> None:
         """Return when everything that was added or deleted before is on disk.
 
         If the disk fails, that is logged, `failed` is True, and the states stay in memory. The next call
-        tries again. If the caller is cancelled, writing continues.
+        tries again, except for large states (see `retry`). If the caller is cancelled, writing continues.
         """
         if self._next is None:
             self._next = asyncio.get_running_loop().create_task(self._write(), context=Context())
         await asyncio.shield(self._next)
+
+    async def retry(self, *, last: bool = False) -> None:
+        """`written`, for periodic calls. Large states that have failed are tried ever more rarely, and in the `last` call."""
+        self._retries = self._retries + 1 if self.failed else 0
+        due = self._retries.bit_count() == 1 or self._retries % RETRIES_LIMIT == 0
+        if self._files is not None and (due or last):
+            self._files.try_again()
+        await self.written()
 
     async def _write(self) -> None:
         disk = self._disk
@@ -232,35 +267,64 @@ class Parking:
                 return
             if not self._unwritten and not self.is_behind:
                 return  # the write before included it
-            try:
-                if not self._states:
-                    await self._remove(disk)
-                elif self._file is None or self._waste_bytes > WASTE_BYTES:
-                    await self._rewrite(disk)
-                else:
-                    await self._append(self._file, self._unwritten)
-                if self._files is not None and not self._unwritten:  # the records on disk are up to date
-                    await self._files.keep_only(
-                        [data for one in self._large.values() for data in one.large()]
-                    )
-            except OSError as error:
-                if not self.failed:
-                    log.error(
-                        "cannot write parked singleton states to %s, so they are only in memory: %s",
-                        disk.describe(PATH),
-                        error,
-                    )
-                self.failed = True
-                self.close()  # its content is unknown now
+            complete = await self._write_records(disk)
+            if await self._free_files() and not complete:  # there may be room now
+                complete = await self._write_records(disk)
+            if complete and self.failed:
+                log.warning("parked singleton states are written to %s again", disk.describe(PATH))
+                self.failed, self._retries = False, 0
+
+    async def _write_records(self, disk: Disk) -> bool:
+        """Returns whether all states are on disk."""
+        self._unwritten += self._left_out.values()
+        self._left_out, self._recording = {}, {}
+        try:
+            if not self._states:
+                await self._remove(disk)
+            elif self._file is None or self._waste_bytes > WASTE_BYTES:
+                await self._rewrite(disk)
             else:
-                if self.failed:
-                    log.warning("parked singleton states are written to %s again", disk.describe(PATH))
-                self.failed = False
+                await self._append(self._file, self._unwritten)
+        except OSError as error:
+            self._fail(error)
+            self.close()  # its content is unknown now, so the next write replaces it
+            return False
+        self._recorded |= self._recording
+        if not self._unwritten:  # small states have replaced the others
+            self._recorded = {key: state for key, state in self._recorded.items() if key in self._large}
+        self.failed |= bool(self._left_out)
+        return not self._left_out
+
+    async def _free_files(self) -> bool:
+        """Remove the files of obsolete states, and return whether there were any.
+
+        Their records are deleted first, unless that fails: it may need the room that the files take.
+        """
+        assert self._files is not None
+        if self._keeps_files or (self._unwritten and not self.failed):
+            return False
+        needed = [data for one in (*self._large.values(), *self._recorded.values()) for data in one.large()]
+        with suppress(OSError):  # the next start of the node finds what is left
+            if await self._files.keep_only(needed):
+                self._files.try_again()
+                return True
+        return False
+
+    def _fail(self, error: OSError) -> None:
+        assert self._disk is not None
+        if not self.failed:
+            log.error(
+                "cannot write parked singleton states to %s, so they are only in memory: %s",
+                self._disk.describe(PATH),
+                error,
+            )
+        self.failed = True
 
     async def set_aside(self, state: ParkedState) -> str | None:
         """Move a state that no owner accepts into a file of its own. Returns the path, or None if there is no disk to keep it on.
 
-        If `data` or `shared` is large, it is in a further file, whose name ends with `.0` or `.1`.
+        If `data` or `shared` is large, it is in a further file, whose name ends with `.0` or `.1`. Raises `OSError`, and then the
+        state is still parked.
         """
         if self._disk is None:
             self.remove(state.name, state.fence)
@@ -286,15 +350,29 @@ class Parking:
     # The file
 
     async def _encoded(self, state: ParkedState) -> bytes:
-        """Write the files of a state, and return its record. That is empty if a later record replaces it."""
+        """Write the files of a state, and return its record. That is empty if they fail, or if a later record replaces it."""
         assert self._files is not None
-        if self.get(state.name, state.fence) is not state:
+        key, large = (state.name, state.fence), state.large()
+        try:
+            for data in large:
+                if self.get(*key) is not state or await self._files.write(data) is None:
+                    break
+        except OSError as error:
+            self._fail(error)
+        if self.get(*key) is not state:
             return b""
-        first, second = [
-            await self._files.write(data) if len(data) > CHECKPOINT_BYTES else None
-            for data in (state.data, state.shared or b"")
-        ]
-        return encode_parked(state, (first, second))
+        if not all(map(self._files.of, large)):
+            self._left_out[key] = state
+            return b""
+        if large:
+            self._recording[key] = state
+        return self._record_of(state)
+
+    def _record_of(self, state: ParkedState | None) -> bytes:
+        assert self._files is not None
+        if state is None:
+            return b""
+        return encode_parked(state, (self._files.of(state.data), self._files.of(state.shared or b"")))
 
     async def _append(self, file: File, records: list[bytes | ParkedState]) -> None:
         """Write records in slices, including those added meanwhile, then sync."""
@@ -324,7 +402,12 @@ class Parking:
             self._waste_bytes = 0
             size = 0
             for name in self.names():
-                data = b"".join([await self._encoded(state) for state in self.of(name)])
+                data = b"".join(
+                    [
+                        await self._encoded(state) or self._record_of(self._recorded.get((name, state.fence)))
+                        for state in self.of(name)
+                    ]
+                )
                 file.append(data)
                 size += len(data)
                 if size >= ENCODED_BYTES:
@@ -353,7 +436,9 @@ class Parking:
         if not self._damaged:
             return
         assert self._files is not None
-        self._files.keep_unused()
+        if self._keeps_files:
+            self._files.keep_unused()
+            self._keeps_files = False
         file = disk.open(f"{PATH}.damaged", create=True)
         try:
             file.truncate(0)
@@ -371,7 +456,9 @@ class Parking:
             data = file.read(0, file.size())
         finally:
             file.close()
-        found: dict[tuple[bytes, int], tuple[ParkedState, Files]] = {}
+        assert self._files is not None
+        cut_off = False
+        found: dict[Key, tuple[ParkedState, Files]] = {}
         try:
             for record, files in decode_records(data):
                 if isinstance(record, ParkedState):
@@ -379,7 +466,7 @@ class Parking:
                 else:
                     found.pop(record, None)
         except DecodeError as error:
-            self._damaged = data
+            self._damaged, cut_off = data, str(error) == _CUT_OFF
             log.error(
                 "the parked singleton states in %s are damaged: %s. The states before the damage are used. "
                 "The file will be kept as %s.damaged.",
@@ -391,7 +478,7 @@ class Parking:
             try:
                 self.add(self._completed(state, files))
             except DecodeError as error:
-                self._damaged = data
+                self._damaged, cut_off = data, False
                 log.error(
                     "a parked singleton state (fence %d) in %s is damaged, and is not used: %s",
                     state.fence,
@@ -399,6 +486,10 @@ class Parking:
                     error,
                 )
         self._unwritten.clear()
+        self._recorded = dict(self._large)
+        if self._damaged and self._files.any_unused():
+            # Nothing relies on the file of a record that a loss of power has cut off.
+            self._keeps_files = not cut_off or _ends_with_record(data)
 
     def _completed(self, state: ParkedState, files: Files) -> ParkedState:
         """The state with what is in its files. Raises `DecodeError`."""

@@ -4,7 +4,6 @@ A file is complete and durable before a record of `parking.py` refers to it, and
 """
 
 import asyncio
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -30,7 +29,16 @@ class StateFile(NamedTuple):
 
 
 async def write_file(disk: Disk, path: str, data: bytes) -> int:
-    """Write a file in slices, and make it durable. Returns its CRC-32C. Raises `OSError`."""
+    """Write a file in slices, and make it durable. Returns its CRC-32C. Raises `OSError`, and then leaves no file."""
+    try:
+        return await _write_slices(disk, path, data)
+    except OSError:
+        with suppress(OSError):  # it may have filled the disk
+            disk.remove(path)
+        raise
+
+
+async def _write_slices(disk: Disk, path: str, data: bytes) -> int:
     checksum = 0
     file = disk.open(path, create=True)
     try:
@@ -54,13 +62,21 @@ class StateFiles:
         self._disk = disk
         # By `id`, because to hash or compare a state takes as long as to copy it.
         self._written: dict[int, tuple[bytes, StateFile]] = {}
+        self._failed: dict[int, bytes] = {}  # also by `id`
         numbers = {name: name.partition(".")[0] for name in disk.list(DIRECTORY)}
         self._last = max([int(number) for number in numbers.values() if number.isdecimal()], default=0)
         self._paths = [f"{DIRECTORY}/{name}" for name in numbers if name.endswith(SUFFIX)]
 
-    async def write(self, data: bytes) -> StateFile:
-        """Return the file with this state, which is written first if there is none. Raises `OSError`."""
-        if id(data) not in self._written:
+    def of(self, data: bytes) -> StateFile | None:
+        """The file with this state."""
+        return self._written[id(data)][1] if id(data) in self._written else None
+
+    async def write(self, data: bytes) -> StateFile | None:
+        """Return the file with this state, which is written first if there is none. Raises `OSError`.
+
+        After a failure it returns None until `try_again`, because each attempt may fill the disk.
+        """
+        if id(data) not in self._written and id(data) not in self._failed:
             self._last += 1
             path = StateFile(self._last, 0).path
             self._paths.append(path)
@@ -70,10 +86,12 @@ class StateFiles:
                     StateFile(self._last, await write_file(self._disk, path, data)),
                 )
             except OSError:
-                with suppress(OSError):  # it may have filled the disk
-                    self._disk.remove(path)
+                self._failed[id(data)] = data
                 raise
-        return self._written[id(data)][1]
+        return self.of(data)
+
+    def try_again(self) -> None:
+        self._failed.clear()
 
     def read(self, wanted: StateFile) -> bytes:
         """Raises `DecodeError` if the file is missing or damaged."""
@@ -92,10 +110,12 @@ class StateFiles:
         self._written[id(data)] = data, wanted
         return data
 
-    async def keep_only(self, states: Iterable[bytes]) -> None:
-        """Remove the files of all other states. Raises `OSError`."""
+    async def keep_only(self, states: list[bytes]) -> bool:
+        """Remove the files of all other states. Returns whether there were any. Raises `OSError`."""
+        self._failed = {id(data): data for data in states if id(data) in self._failed}
         self._written = {id(data): self._written[id(data)] for data in states if id(data) in self._written}
-        for path in self._take_unused():
+        unused = self._take_unused()
+        for path in unused:
             file = self._disk.open(path)
             try:
                 for size in reversed(
@@ -106,6 +126,7 @@ class StateFiles:
             finally:
                 file.close()
             self._disk.remove(path)
+        return bool(unused)
 
     def any_unused(self) -> bool:
         return len(self._paths) > len(self._written)

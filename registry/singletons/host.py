@@ -172,7 +172,7 @@ class Host(HostContext):
         self.offers.tick()
         if self.parking.is_behind and self.now() >= self._write_again_at:
             self._write_again_at = self.now() + WRITE_AGAIN_S
-            self.transport.task(self.parking.written())
+            self.transport.task(self.parking.retry())
 
     def _look_after_waiting(self, name: bytes, last_came: float) -> None:
         """Messages wait here for an ownership that this host may still learn of, or that never existed."""

@@ -448,7 +448,7 @@ class Singletons:
         self._sweeper.close()
         await self._router.close()
         await self._transport.close()
-        await self._parking.written()
+        await self._parking.retry(last=True)
         report_unsaved(self._host)
         self._parking.close()
 

@@ -5,6 +5,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, ClassVar, Self, TypeVar
 
+import pytest
+
 from quorate.consensus import MemoryBackend, MemoryStore, Timing
 from quorate.core import (
     Address,
@@ -458,3 +460,18 @@ class MemoryDisk:
 
     def crash(self) -> None:
         self.files = {name: bytearray(self.synced.get(id(data), b"")) for name, data in self.durable.items()}
+
+
+def limit_disk(monkeypatch: pytest.MonkeyPatch, disk: MemoryDisk, size_bytes: int) -> list[int]:
+    """The disk is full at this size. Returns a list that gets the size of each write that fails."""
+    append = MemoryFile.append
+    refused: list[int] = []
+
+    def limited(file: MemoryFile, data: bytes) -> None:
+        if file.disk is disk and sum(map(len, disk.files.values())) + len(data) > size_bytes:
+            refused.append(len(data))
+            raise OSError("no space left")
+        append(file, data)
+
+    monkeypatch.setattr(MemoryFile, "append", limited)
+    return refused
