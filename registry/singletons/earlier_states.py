@@ -66,7 +66,8 @@ OVERLAP = "both this state and that of the owner contain an earlier one, and it 
 AT_ONCE = 25  # names checked in one turn of the loop
 UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most, because some owners may be busy for hours
-AGAIN_S = 15.0  # before a large state is offered again to an owner that may be writing it to its disk
+AGAIN_S = 15.0  # before a large state is offered again to an owner that may be writing it to its disk ...
+MAX_AGAIN_S = 3600.0  # ... which doubles each time, because that disk may be full
 LOOK_S = 0.02  # how often to check what the owners have handled
 
 
@@ -335,9 +336,8 @@ class Offers:
         # By (name, fence): the number of refusals, and the earliest time for the next offer.
         self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
         self._fetches: dict[bytes, int] = {}  # see `_fetch`
-        self._sent: dict[
-            bytes, tuple[int, Pid, float]
-        ] = {}  # by name: the last large state, to whom, and when
+        # By name: the last large state, to whom it went, when, and how long until it may be sent again.
+        self._sent: dict[bytes, tuple[int, Pid, float, float]] = {}
 
     def changed(self, name: bytes) -> None:
         """A singleton has stopped here because the session was lost, or it has another owner."""
@@ -370,9 +370,17 @@ class Offers:
                 del self._next[name]
                 if self._look_after(name, now):
                     self._schedule(name, now + delay_s, min(MAX_DELAY_S, delay_s * 2))
+                else:
+                    self._forget(name)
         self._looking = bool(self._under_way) or self._is_due(now)
         if self._looking:
             self._host.later(LOOK_S if self._under_way else 0.0, self._look)
+
+    def _forget(self, name: bytes) -> None:
+        """No state of this singleton is left to offer."""
+        self._host.given.pop(name, None)
+        self._fetches.pop(name, None)
+        self._sent.pop(name, None)
 
     def _is_due(self, now: float) -> bool:
         return bool(self._due) and self._due[0][0] <= now
@@ -441,6 +449,7 @@ class Offers:
         if own is None and host.directory.up_to_date and not host.directory.is_wanted(name):
             for parked in states:
                 if parked.fence <= host.directory.known_revision:  # the singleton was removed since
+                    self._refusals.pop((name, parked.fence), None)
                     host.parking.remove(name, parked.fence)
             host.transport.task(host.parking.written())
             return bool(host.parking.of(name))
@@ -471,18 +480,15 @@ class Offers:
             host.transport.task(host.parking.written())
         if host.parking.get(name, host.given.get(name, 0)) is None:
             host.given.pop(name, None)
-        if not remains:
-            self._fetches.pop(name, None)
-            self._sent.pop(name, None)
         return remains
 
     def _was_sent(self, parked: ParkedState, own: OwnerRecord, now: float) -> bool:
         """Whether the owner got this large state a short time ago, by a move or an offer."""
         moved = own.after == parked.fence and own.host != self._host.pid and parked.large()
         if moved and self._sent.get(parked.name, ())[:2] != (parked.fence, own.host):
-            self._sent[parked.name] = parked.fence, own.host, now
-        fence, to, at = self._sent.get(parked.name, (0, None, now))
-        return (fence, to) == (parked.fence, own.host) and now < at + AGAIN_S
+            self._sent[parked.name] = parked.fence, own.host, now, AGAIN_S
+        fence, to, at, again_s = self._sent.get(parked.name, (0, None, now, 0.0))
+        return (fence, to) == (parked.fence, own.host) and now < at + again_s
 
     def _fetch(self, name: bytes) -> None:
         """Assign a singleton to this node, if it may run here, because its state is too large to go to the singleton."""
@@ -535,11 +541,24 @@ class Offers:
         )
         self._host.send_state(to, parked.name, offer)
         if to != self._host.pid and parked.large():
-            self._sent[parked.name] = parked.fence, to, self._host.now()
+            fence, last_to, _, again_s = self._sent.get(parked.name, (0, None, 0.0, 0.0))
+            again_s = min(MAX_AGAIN_S, 2 * again_s) if (fence, last_to) == (parked.fence, to) else AGAIN_S
+            self._sent[parked.name] = parked.fence, to, self._host.now(), again_s
         return True
 
     async def _set_aside(self, parked: ParkedState, why: str) -> None:
-        where = await self._host.parking.set_aside(parked)
+        try:
+            where = await self._host.parking.set_aside(parked)
+        except OSError as error:
+            log.error(
+                "cannot set aside the state that the singleton %r left here (fence %d), so it stays parked: %s",
+                decode_name(parked.name),
+                parked.fence,
+                error,
+            )
+            again_at = self._host.now() + MAX_DELAY_S
+            self._host.transport.submit(self._schedule, parked.name, again_at, MAX_DELAY_S)
+            return
         log.error(
             "the state that the singleton %r left on %s (fence %d) is not offered to its owner any more: %s. %s",
             decode_name(parked.name),

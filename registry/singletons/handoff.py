@@ -13,7 +13,7 @@ record, so that a late commit can only fail. The ownership machine decides each 
 
 A state that fits into the store becomes the checkpoint in 5. A larger one is sent in parts (`routing/bulk.py`). The source writes it to
 its disk before 5, and the store lists it as missing. The target writes it to its own disk while the singleton runs, and only then
-removes it from that list. So at any time it is on a disk from which `earlier_states.py` gets it back.
+removes it from that list. So unless a disk fails, it is always on one from which `earlier_states.py` gets it back.
 """
 
 import logging
@@ -278,7 +278,7 @@ async def commit(runner: RunnerBase, effect: o.Commit) -> None:
 
 
 async def _write_large(runner: RunnerBase, instance: Instance) -> None:
-    """Wait until the state is on this node's disk, or that has failed. Raises `StoreError`."""
+    """Wait until the state is on this node's disk, or that has failed or takes too long. Raises `StoreError`."""
     encoded = instance.encoded
     assert encoded is not None
     instance.to_keep = runner.parked_state(instance, encoded)
@@ -286,7 +286,16 @@ async def _write_large(runner: RunnerBase, instance: Instance) -> None:
         await runner.records.settle(instance)
         if runner.interim(instance) is None:  # a checkpoint was in doubt
             runner.keep_interim(instance, encoded)
-        await runner.host.parking.written()
+        limit_s = runner.host.config.drain_s
+        try:
+            async with timeout(runner.host.clock, limit_s):
+                await runner.host.parking.written()
+        except TimeoutError:
+            log.warning(
+                "the singleton %r moves before its state is on this node's disk, which did not take it within %g s",
+                runner.term,
+                limit_s,
+            )
 
 
 async def reclaim(runner: RunnerBase, effect: o.Reclaim) -> None:

@@ -134,18 +134,26 @@ class OwnerStore:
             raise ClaimLost(term, fence)
 
     async def release(
-        self, fence: int, session: int, *, parked: ParkedState | None, failure: StartFailure | None
+        self,
+        fence: int,
+        session: int,
+        *,
+        parked: ParkedState | None,
+        failure: StartFailure | None,
+        listed: Container[int] = (),
     ) -> Answer:
         """Give up the ownership.
 
-        `parked` is its state, if that is kept on this node. If an earlier write of its process arrives meanwhile, nothing
+        `parked` is its state, if that is kept on this node. It replaces the states that it contains, except for those that have
+        to stay `listed`. If an earlier write of its process arrives meanwhile, nothing
         happens, and this node is still the owner. `failure` says why the singleton did not start; that record exists as long as
         `session` is alive.
         """
         guard, history = [self._owned(fence), *self._as_known()], self.history()
         if parked is not None:
-            left = Missing(fence, self._me.node, revision_of(self.checkpoint()))
-            history = history.without(parked.holds).lacking(left)
+            before = tuple([one.fence for one in history.missing if one.fence in listed])
+            left = Missing(fence, self._me.node, revision_of(self.checkpoint()), before)
+            history = history.without([held for held in parked.holds if held not in before]).lacking(left)
         then: list[Op] = [Delete(OWNERS + self._name), self._put_history(history, fence, None)]
         if failure is not None:
             then.append(Put(FAILURES + self._name, encode_failure(self._codec, failure), session))

@@ -7,10 +7,12 @@ time, through `SingletonTransport.submit`; coroutines report their results in th
 
 import logging
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from quorate.consensus import StoreError
 from quorate.core import EncodeError, NotCallable, Pid, TooLarge, encode_error, sleep
+from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import OwnerRecord, StartFailure
 from quorate.registry.routing import delivery_machine as d
 from quorate.registry.routing.delivery_machine import CONFIRMED, Envelope, Flush
@@ -186,14 +188,20 @@ class SingletonRunner(RunnerBase):
             if parked is not None and parked.interim:  # other nodes delete the states that it contains
                 await self.host.parking.written()
             failure = self._failure() if self.failed else None
+            listed = self._still_needed(parked) if parked is not None else []
             own, revision = await self.records.release(
-                effect.fence, self.machine.session, parked=parked, failure=failure
+                effect.fence, self.machine.session, parked=parked, listed=listed, failure=failure
             )
         except StoreError as error:
             log.info("cannot release the singleton %r yet, will retry: %s", self.term, error)
             self.send_message(self.machine.release_failed, effect.op)
             return
         self.send_message(self.machine.released, effect.op, own, revision)
+
+    def _still_needed(self, parked: ParkedState) -> list[int]:
+        """If this state is not on disk: the states in it that may be."""
+        unwritten = partial(self.host.parking.is_unwritten, self.name)
+        return [fence for fence in parked.holds if not unwritten(fence)] if unwritten(parked.fence) else []
 
     def _failure(self) -> StartFailure:
         """Return the record of the start that has just failed. If the singleton has failed with it, log that."""

@@ -201,7 +201,10 @@ class RunnerBase:
         kept = self.host.parking.get(self.name, instance.fence)
         if kept is not None and not kept.interim:
             return  # the ownership has ended meanwhile
-        parked = replace(self.parked_state(instance, encoded), in_doubt=None, interim=True)
+        history = self.records.history()
+        # Without those that the store has recorded. Otherwise each crash would add one.
+        holds = tuple([fence for fence in instance.holds if fence >= history.fence or history.lacks(fence)])
+        parked = replace(self.parked_state(instance, encoded), in_doubt=None, holds=holds, interim=True)
         self.host.parking.add(parked)
         self.later(self.host.parking.written())
 
@@ -221,9 +224,9 @@ class RunnerBase:
     async def record_held(self, instance: Instance, state: bytes | None = None) -> None:
         """`OwnerStore.record_held`, as soon as the interim state is on disk, because other nodes then delete their copies."""
         parking = self.host.parking
-        while self.interim(instance) is not None:
+        while parking.is_unwritten(self.name, instance.fence):
             await parking.written()
-            if not parking.failed:
+            if not parking.is_unwritten(self.name, instance.fence):
                 break
             await sleep(self.host.clock, WRITE_AGAIN_S)
             if not self.is_current(instance):

@@ -12,13 +12,14 @@ from quorate.consensus import OutcomeUnknown
 from quorate.core import QuorateError, Ref
 from quorate.registry import Name, Parked, Singleton, Singletons
 from quorate.registry.records.members import Member
-from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.records.parking import Parking
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, MISSING_LIMIT
 from quorate.registry.routing import bulk
 from quorate.registry.routing.messages import BulkBegin, BulkPart, BulkReceived, StateReceived
 from quorate.registry.singletons.member_record import MemberRecord
 from quorate.registry.singletons.owner_store import OwnerStore
 from quorate.registry.singletons.runner_base import RunnerBase
-from tests.registry.support import MemoryDisk, MemoryFile, Singles
+from tests.registry.support import MemoryDisk, MemoryFile, Singles, limit_disk
 from tests.support import run
 
 FILLER = bytes(range(256)) * (CHECKPOINT_BYTES // 256 + 1)
@@ -348,5 +349,113 @@ def test_a_node_of_an_earlier_version_gets_the_state_as_one_message(monkeypatch:
         async with started() as nodes:
             await nodes.moved("b")
             assert await nodes.call(Heavy.is_filled)
+
+    run(main())
+
+
+async def crash(nodes: Nodes) -> None:
+    with pytest.raises(QuorateError):
+        await nodes.call(Heavy.crash)
+    assert await nodes.call(Heavy.add, 0) == 11
+
+
+@pytest.mark.parametrize("then", ["killed", "cut off", "room"])
+def test_the_source_keeps_its_copy_if_the_singleton_crashes_on_a_full_disk_and_it_counts_once(
+    then: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            limit_disk(monkeypatch, nodes.memory["b"], 500_000)
+            await nodes.moved("b")
+            for _ in range(MISSING_LIMIT + 1 if then == "killed" else 2):
+                await crash(nodes)
+            await nodes.wait(3)
+            assert nodes.copies() == {"a": 1}
+            await nodes.call(Heavy.add, 100)
+            if then == "room":
+                monkeypatch.undo()
+            else:
+                nodes.lose_power("b") if then == "killed" else nodes.cut_off("b")
+                await nodes.wait(8)
+                assert await nodes.call(Heavy.add, 0) == 11
+                await nodes["c"].move("x", nodes.full(nodes.owner("x")))
+                await nodes.open("b") if then == "killed" else nodes.heal("b")
+            await nodes.wait(25)
+            assert await nodes.call(Heavy.add, 0) == (11 if then == "killed" else 111)
+            assert nodes.copies() == {nodes.owner("x"): 1}
+
+    run(main())
+
+
+def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        seen: list[type] = []
+
+        def note(item: object, deliver: Callable[[], None]) -> None:
+            seen.append(type(item))
+            deliver()
+
+        intercept(monkeypatch, note)
+        async with started() as nodes:
+            refused = limit_disk(monkeypatch, nodes.memory["b"], 500_000)
+            await nodes.moved("b")
+            await nodes.wait(200)
+            assert len(refused) <= 7 and seen.count(BulkBegin) <= 4
+
+    run(main())
+
+
+def test_the_source_has_nothing_to_wait_for_after_the_singleton_is_removed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            nodes.slow_disk(monkeypatch, "b")
+            await nodes.moved("b")
+            assert nodes["a"]._host.given
+            removed = asyncio.ensure_future(nodes["c"].remove("x"))
+            await nodes.wait(1)
+            nodes.go.set()
+            await nodes.soon(removed)
+            await nodes.wait(10)
+            assert not nodes["a"]._host.given and not nodes["a"]._host.offers._sent
+
+    run(main())
+
+
+def test_a_singleton_leaves_a_node_whose_disk_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            nodes.slow_disk(monkeypatch, "a")
+            await nodes.move("b")
+            await nodes.wait(35)
+            assert nodes.owner("x") == "b" and await nodes.call(Heavy.add, 0) == 11
+
+    run(main())
+
+
+def test_the_record_of_a_state_does_not_grow_with_each_crash() -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            for _ in range(3):
+                await crash(nodes)
+            await nodes.wait(3)
+            assert [len(state.holds) for state in nodes["b"]._parking.interim()] == [1]
+
+    run(main())
+
+
+def test_a_state_that_cannot_be_set_aside_stays_parked(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with started() as nodes:
+            await nodes.moved("b")
+            limit_disk(monkeypatch, nodes.memory["b"], 1_500_000)
+            [state] = nodes["b"]._parking.interim()
+            await nodes["b"]._host.offers._set_aside(state, "as asked")
+            assert "stays parked" in caplog.text and Parking(nodes.memory["b"]).interim() == [state]
+            assert nodes.memory["b"].list("parked") == ["1.state", "states.log"]
 
     run(main())
