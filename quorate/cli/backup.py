@@ -245,11 +245,13 @@ async def _found_with_states(
 
     machine = contents.machine
     floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision
-    if not floor:  # the store has everything
+    if not floor:
+        if states_file is not None:
+            typer.echo(f"quorate: {source} has all states itself, so {states_file} is not used", err=True)
         return await found_cluster(contents, data_dir, name)
-    file = states_file or source / replica.FILE
+    file, named = states_file or source / replica.FILE, machine.get(journal.CLUSTER)
     try:
-        replica.check_file(file, contents.cluster_id or None, floor)
+        replica.check_file(file, contents.cluster_id or (named.value if named else b""), floor)
     except OSError as error:
         if states_file is not None:
             raise CommandFailed(f"nothing was restored: {error}") from error
@@ -262,7 +264,7 @@ async def _found_with_states(
     kept = [
         replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item
         for item in machine.range(b"")
-        if not item.session and not item.key.startswith(journal.RECORDS)
+        if not item.session and not item.key.startswith((journal.RECORDS, journal.CLUSTER))
     ]
     found = await found_cluster(await contents_of(kept, revision), data_dir, name)
     mark = replica.Mark((await read_contents(data_dir, True)).cluster_id, revision)

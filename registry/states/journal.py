@@ -3,6 +3,7 @@
     sv/o<owner>            the fence
     sv/j<owner><revision>  one change; the revision is that of the fence which it has replaced, so keys are unique and in order
     sv/f                   the floor: records up to this revision may be gone
+    sv/c                   the id of the cluster, so that a backup says which replicas belong to it
 
 All states together are one sorted map of *rows*. The key of a row is `<owner><key><part>`, where owner and key each begin
 with their length. A record sets or deletes rows whatever they held. So the rows at revision `r` result from replaying all
@@ -19,6 +20,7 @@ from quorate.registry.records.keys import ON_VOTERS
 from .port import Changes
 
 FENCES, RECORDS, FLOOR = ON_VOTERS + b"o", ON_VOTERS + b"j", ON_VOTERS + b"f"
+CLUSTER = ON_VOTERS + b"c"
 LIMIT_BYTES = 64 * 1024 * 1024
 RECORD_BYTES = 8 * 1024  # added to the size of each record, which also limits their number
 

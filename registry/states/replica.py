@@ -22,6 +22,8 @@ SCHEMA = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
+PRAGMA secure_delete = OFF;
+PRAGMA journal_size_limit = 16777216;
 CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS mark (cluster BLOB NOT NULL, position INTEGER NOT NULL, whole_at INTEGER NOT NULL, rest BLOB);
 """
@@ -113,14 +115,16 @@ def store_page(database: Connection, mark: Mark, page: Page) -> Mark:
     return write_mark(database, mark._replace(whole_at=max(mark.whole_at, page.position), rest=page.rest))
 
 
-def check_file(path: Path, cluster: bytes | None, floor: int) -> None:
+def check_file(path: Path, cluster: bytes, floor: int) -> None:
     """Raise `OSError` unless the file is a current replica. It blocks, as does `restore_file`."""
     try:
         with closing(_read_only(path)) as database:
-            current = read_mark(database, cluster).progress().is_current(floor)
+            mark = read_mark(database, None)
     except sqlite3.Error as error:
         raise OSError(f"{path}: {error}") from error
-    if not current:
+    if mark.cluster != cluster:
+        raise OSError(f"{path} belongs to another cluster")
+    if not mark.progress().is_current(floor):
         raise OSError(f"{path} is incomplete, or older than the store")
 
 
@@ -139,7 +143,9 @@ def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyVa
 
 
 def _read_only(path: Path) -> Connection:
-    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)
+    """Without a write-ahead log, no node uses the file, and it can be read on a read-only disk."""
+    mode = "mode=ro" if path.with_name(f"{path.name}-wal").exists() else "mode=ro&immutable=1"
+    return sqlite3.connect(f"{path.absolute().as_uri()}?{mode}", uri=True)
 
 
 def _end(prefix: bytes) -> bytes:

@@ -21,7 +21,11 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
 """
 ADD_FENCE = "INSERT OR IGNORE INTO quorate_fences VALUES (:owner, :fence)"
 RAISE_FENCE = "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence <= :fence"
-DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_IOERR)
+DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+NOT_SYNCED = (
+    sqlite3.SQLITE_IOERR_FSYNC,
+    sqlite3.SQLITE_IOERR_DIR_FSYNC,
+)  # other errors pass, as that of a full disk
 
 
 class Database(Protocol):
@@ -59,7 +63,9 @@ class SqliteFile:
         if self._one_of_several and self._database is not None and not self._path.exists():
             self._damage = "it was deleted"
         if self._damage:
-            raise OSError(f"{self._path}: {self._damage}. Stop this node, and move {self._path.name}* away")
+            raise OSError(
+                f"{self._path}: {self._damage}. If another voter is ready, stop this node, and move {self._path.name}* away"
+            )
         try:
             if self._database is None:
                 self._database = sqlite3.connect(self._path)
@@ -68,7 +74,8 @@ class SqliteFile:
                 return work(self._database)
         except sqlite3.Error as error:
             self._disconnect()
-            if self._one_of_several and getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGE:
+            code = getattr(error, "sqlite_errorcode", 0)
+            if self._one_of_several and (code & 0xFF in DAMAGE or code in NOT_SYNCED):
                 self._damage = str(error)
             raise OSError(f"{self._path}: {error}") from error
 

@@ -26,7 +26,7 @@ from quorate.core.processes.kernel import node_itself
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import journal, replica
-from .journal import FENCES, FLOOR, RECORDS, Progress, sized
+from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress, sized
 from .port import Changes, Fence, stale
 from .replica import Mark, Page
 from .sqlite import Database
@@ -35,6 +35,7 @@ log = logging.getLogger("quorate.registry")
 
 ROUND_S = 0.2
 ASK_S = 2.0  # for the reply of a replica
+SILENT_S = 30.0  # for which a replica that has sent no page is asked last
 _PROGRESS, _PAGE = "quorate.states.progress", "quorate.states.page"  # services of a node
 
 
@@ -52,7 +53,7 @@ class Replicas:
         self.store = store
         self.cluster = cluster
         self.keepers = keepers
-        self._source = node.name  # of the last page
+        self._silent: dict[str, float] = {}  # nodes that are asked last, and until when
 
     def floor(self) -> int:
         """The floor in this node's copy of the store."""
@@ -73,10 +74,12 @@ class Replicas:
     async def page(self, floor: int, prefix: bytes, start: bytes) -> Page:
         """A page of any replica that is at or above `floor`. Raises `OSError`."""
         node, names = self.node, self.keepers()
-        for name in sorted(names, key=lambda n: (n != node.name, n != self._source, not node.is_linked(n))):
+        now = node.runtime.clock.monotonic()
+        self._silent = {name: until for name, until in self._silent.items() if now < until}
+        for name in sorted(names, key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))):
             if reply := await self._ask(name, _PAGE, floor, prefix, start):
-                self._source = name
                 return Page(*reply)
+            self._silent[name] = now + SILENT_S
         raise OSError(f"none of {', '.join(names)} has replied with a current replica of the states")
 
     async def _ask(self, name: str, service: str, *args: object) -> Any:
@@ -146,7 +149,9 @@ class VoterStates:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._database is not None:
-            await self._database.close()
+            with suppress(TimeoutError):  # its disk may hang
+                async with timeout(self._clock, ASK_S):
+                    await self._database.close()
 
     async def _write(self, owner: bytes, fence: Fence, record: bytes | None) -> None:
         if record is not None:
@@ -242,10 +247,18 @@ class VoterStates:
     async def _keep_trimming(self) -> None:
         while True:
             await sleep(self._clock, ROUND_S)
+            await self._name_cluster()
             # The leader may have been started with other `states`.
             if self._size_bytes() > (0 if self._store.leads() else journal.LIMIT_BYTES * 3 // 4):
                 with suppress(StoreError):
                     await self._trim()
+
+    async def _name_cluster(self) -> None:
+        """A cluster that was restored has a floor, but a new id."""
+        store, cluster = self._store, self._replicas.cluster()
+        if store.leads() and cluster and self._replicas.floor() and store.peek(CLUSTER).value is None:
+            with suppress(StoreError):
+                await store.txn([], [Put(CLUSTER, cluster)])
 
     async def _trim(self) -> None:
         """Raise the floor, then delete the records up to it. Nobody reads those, so their order does not matter."""
@@ -256,7 +269,8 @@ class VoterStates:
         before = journal.floor_in(item)
         floor = journal.next_floor(before, store.peek_range(RECORDS).value, voters, found)
         if floor > before and voters == store.status().voters:
-            await store.txn([unchanged(FLOOR, item.mod_revision if item else 0)], [Put(FLOOR, b"%d" % floor)])
+            raised = [Put(FLOOR, b"%d" % floor), Put(CLUSTER, self._replicas.cluster())]
+            await store.txn([unchanged(FLOOR, item.mod_revision if item else 0)], raised)
         floor = self._replicas.floor()
         old = [Delete(one.key) for one in store.peek_range(RECORDS).value if one.mod_revision <= floor]
         deletions: list[Awaitable[object]] = [

@@ -19,6 +19,7 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.states import journal, replica
 from quorate.registry.states.journal import FLOOR, RECORDS, Progress
 from quorate.registry.states.port import Changes
+from quorate.registry.states.sqlite import SqliteFile
 from quorate.registry.states.voters import VoterStates
 from tests.core.links.support import free_port
 from tests.support import run
@@ -340,6 +341,44 @@ def test_a_node_without_voters_is_refused(settings: dict[str, Any]) -> None:
         Node("a@127.0.0.1", cookie="a cookie for tests", states="voters", **settings)
 
 
+def test_a_replica_whose_disk_hangs_is_not_waited_for_again_and_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with cluster() as sim:
+            states, parts = states_of(sim.node("n3")), {b"%d" % number: b"x" for number in range(20)}
+            await sim.start("n3", states.save(b"owner", b"", Fence(0, 1, 0), {}))
+            await sim.start("n3", states.save(b"owner", b"", Fence(0, 1, 1), parts))
+            await sim.run_for(2)
+            monkeypatch.setattr(replica, "PAGE_ROWS", 2)
+            monkeypatch.setattr(states._database, "run", lambda work: asyncio.Event().wait())
+            began = sim.now
+            assert await sim.start("n3", states.load(b"owner", b"")) == parts
+            assert 1 < sim.now - began < 3
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("code", "passes"), [(sqlite3.SQLITE_IOERR_SHMSIZE, True), (sqlite3.SQLITE_IOERR_FSYNC, False)]
+)
+def test_a_file_is_used_again_after_a_full_disk_but_not_after_a_failed_sync(
+    code: int, passes: bool, tmp_path: Path
+) -> None:
+    def fail(database: sqlite3.Connection) -> None:
+        error = sqlite3.OperationalError("disk I/O error")
+        error.sqlite_errorcode = code
+        raise error
+
+    async def main() -> None:
+        file = SqliteFile(tmp_path / replica.FILE, replica.SCHEMA, one_of_several=True)
+        errors = await asyncio.gather(file.run(fail), file.run(lambda _: None), return_exceptions=True)
+        await file.close()
+        assert [error is None for error in errors] == [False, passes]
+
+    run(main())
+
+
 async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(30):
         while not condition():  # noqa: ASYNC110 -- nothing announces it
@@ -418,6 +457,8 @@ def test_a_restored_cluster_has_the_states_of_a_current_file_or_none(
         assert (await read(tmp_path / "both"))[b"a"].startswith(b"3.")
         with pytest.raises(CommandFailed, match="older than the store"):
             await _restore(backup, False, tmp_path / "stale", name, early)
+        with pytest.raises(CommandFailed, match="another cluster"):
+            await _restore(backup, False, tmp_path / "foreign", name, tmp_path / "directory" / replica.FILE)
         assert not capsys.readouterr().err
         await _restore(backup, False, tmp_path / "without", name, None)
         assert "NOT restored" in capsys.readouterr().err
