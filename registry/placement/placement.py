@@ -29,6 +29,7 @@ MAX_MOVES = 8
 SETTLE_S = 5.0  # so that a cluster in trouble recovers first
 ONE_IN = 500  # of all singletons may move between two nodes at a time, if that is more than `max_moves`
 PATIENCE_S = 3.0
+PARTITION_PATIENCE = 4  # times as long, because a partition may have to stop thousands of entities
 SLICE = 500  # singletons considered in one go: a few milliseconds
 SLICE_NODES = 20  # with more nodes than this, a slice is smaller, because a choice may compare all nodes
 
@@ -71,7 +72,8 @@ class Planner:
             str, float
         ] = {}  # when to consider groups of siblings again; the first one first
         self._moves: dict[bytes, Pair] = {}  # moves in progress
-        self._counted: dict[bytes, float] = {}  # moves that count, and since when; the oldest first
+        # Moves that count, and until when; the oldest first. Those of singletons, and those of partitions.
+        self._counted: tuple[dict[bytes, float], ...] = ({}, {})
         self._counts: Counter[Pair] = Counter()
         # Moves that wait, by urgency: first those for drains and pins, then those for balance.
         self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {})
@@ -141,7 +143,8 @@ class Planner:
         """
         self._unqueue(name)
         wanted, choice = self._look(name), self._choice
-        self._count(name, wanted.on_its_way if wanted is not None else None, now)
+        partition = wanted is not None and wanted.partition
+        self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
         self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
         goal = None if wanted is None else choice.goal(wanted, rebalance=rebalance)
         if wanted is None or goal is None or goal == wanted.assigned:
@@ -154,7 +157,7 @@ class Planner:
             if pair != room or not (urgent or now >= self._quiet_at):
                 self._queue(name, 0 if urgent else 1, pair)
                 return None
-            self._count(name, pair, now)
+            self._count(name, pair, now, partition=partition)
         self._regroup(choice.count(wanted, goal), now)
         return Assign(name, goal, wanted.want_revision, wanted.assigned_revision)
 
@@ -175,7 +178,7 @@ class Planner:
 
     # Moves in progress
 
-    def _count(self, name: bytes, pair: Pair | None, now: float) -> None:
+    def _count(self, name: bytes, pair: Pair | None, now: float, *, partition: bool) -> None:
         """Record that the singleton now moves between these nodes, or does not move."""
         if self._moves.get(name) == pair:
             return
@@ -184,21 +187,19 @@ class Planner:
             del self._moves[name]
         else:
             self._moves[name] = pair
-            self._counted[name] = now
+            self._counted[partition][name] = now + self._patience_s * (PARTITION_PATIENCE if partition else 1)
             self._counts[pair] += 1
 
     def _uncount(self, name: bytes) -> None:
-        if self._counted.pop(name, None) is not None:
+        if any(counted.pop(name, None) is not None for counted in self._counted):
             pair = self._moves[name]
             self._counts[pair] -= 1
             self._open[pair] = None
 
     def _forget_slow_moves(self, now: float) -> None:
-        while self._counted:
-            name, since = next(iter(self._counted.items()))
-            if now < since + self._patience_s:
-                return
-            self._uncount(name)
+        for counted in self._counted:
+            while counted and now >= next(iter(counted.values())):
+                self._uncount(next(iter(counted)))
 
     # Moves that wait
 

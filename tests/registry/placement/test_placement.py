@@ -10,7 +10,14 @@ from hypothesis import strategies as st
 from quorate.core import Pid
 from quorate.hashing import Ring
 from quorate.registry.placement.choice import FACTOR, PlacementInput, version_order
-from quorate.registry.placement.placement import MAX_MOVES, PATIENCE_S, SETTLE_S, SLICE, Planner
+from quorate.registry.placement.placement import (
+    MAX_MOVES,
+    PARTITION_PATIENCE,
+    PATIENCE_S,
+    SETTLE_S,
+    SLICE,
+    Planner,
+)
 from quorate.registry.records.members import ANYWHERE, Labels, Member, Where
 from tests.registry.placement.placement_model import World
 
@@ -252,6 +259,20 @@ def test_what_cannot_move_delays_nothing_else_for_long() -> None:
         moved |= now
     assert world.settle() == set()
     world.now += PATIENCE_S
+    assert len(world.settle()) == 5
+
+
+def test_slow_moves_of_partitions_do_not_bring_on_further_ones_soon() -> None:
+    """They are slow because their entities take time to stop. More moves would make all of them slower."""
+    world = World({node: member(node) for node in "ab"})
+    for number in range(MAX_MOVES + 5):
+        name = b"%d" % number
+        world.singletons[name] = wanted(name, assigned="a", assigned_revision=2, owner="a", partition=True)
+    world.change_members({"a": member("a", draining=True)})
+    assert len(world.settle()) == MAX_MOVES
+    world.now += PATIENCE_S
+    assert world.settle() == set()
+    world.now += PARTITION_PATIENCE * PATIENCE_S
     assert len(world.settle()) == 5
 
 
