@@ -8,6 +8,7 @@ together with one of this term (Raft paper 5.4.2, figure 8). A read is confirmed
 sent after the read.
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from math import ceil, inf
@@ -429,7 +430,10 @@ class Leader:
         progress.contact = max(progress.contact, now)
         limit_s = LAG_LIMIT * self._config.election_s
         if round_ > self._recent_rounds[0]:
-            progress.inbound.limit(limit_s)
+            heartbeats = len(self._recent_rounds) - bisect_left(
+                self._recent_rounds, round_
+            )  # since that round
+            progress.inbound.limit(min(limit_s, (heartbeats + 1) * self._config.heartbeat_s))
         if progress.inbound.seconds <= limit_s:
             progress.prompt_contact = progress.contact
         if self._change is not None and progress.peer in self._change.lost:

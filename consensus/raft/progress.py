@@ -11,7 +11,7 @@ from .config import RaftConfig
 from .ready import PeerProgress, PeerState
 from .types import NodeId, Snapshot
 
-DRIFT = 0.01
+DRIFT = 0.1
 """A delay that grows at a lower rate than this is taken for a difference between the rates of the clocks."""
 
 
@@ -27,7 +27,9 @@ class InboundDelay:
 
     def observe(self, sent_at: float, now: float) -> None:
         """A reply has arrived. The clocks have different origins, so only their advances are compared."""
-        growth_s = (now - self._arrived_at) * (1 - DRIFT) - (sent_at - self._sent_at)
+        growth_s = (now - self._arrived_at) - (sent_at - self._sent_at)
+        if growth_s > 0:
+            growth_s = max(0.0, growth_s - DRIFT * (now - self._arrived_at))
         self.seconds = max(0.0, self.seconds + growth_s)
         self._sent_at, self._arrived_at = sent_at, now
 

@@ -21,6 +21,8 @@ def test_a_leader_whose_entries_fill_slow_links_stays_and_completes_every_write(
             leader = leader_of(sim)
             store = sim.node(leader).store
             term = store.status().term
+            sim.skew(leader, 1.05)  # a clock that runs fast is no delay
+            await sim.run_for(30)
             for one, other in permutations(sim.names, 2):
                 sim.link(one, other).bandwidth_bytes_s = 125_000
 
