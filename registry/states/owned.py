@@ -83,7 +83,9 @@ class Stores:
     async def delete(self, name: bytes, stored: Stored, revision: int) -> None:
         """Delete what a removed singleton has stored. All its fences are below `revision`. Raises what the stores raise."""
         if stored.store:
-            await self.states.delete(name, Fence(stored.era, revision, 0))
+            # The coordination store forgets the era of a deleted owner, so the next one may have a lower era.
+            last = await self.states.fence(name) if self.states is self.reminders else None
+            await self.states.delete(name, Fence(stored.era if last is None else last.era, revision, 0))
         await self.reminders.delete(reminders_of(name), Fence(0, revision, 0))
 
     def report(self, name: bytes, error: Exception) -> None:
@@ -161,6 +163,10 @@ class Owned:
 
     async def save(self, key: bytes, era: int, changes: Changes) -> None:
         """Change a state that was loaded. For use inside `run`."""
+        if Stored.decode(self._stores.store.peek(STORED + self.name).value).era > era:
+            raise StaleFence(
+                "a state store was accepted after this state had been loaded, so nothing was stored"
+            )
         await self._stores.states.save(self.name, key, self._fence(era), changes)
 
     async def _claim_states(self) -> None:
@@ -168,7 +174,7 @@ class Owned:
         states = self._stores.states
         last, stored = await states.fence(self.name), self._stored()
         first = not stored.store
-        if not first and (stored.store != states.name or last is None):
+        if not first and (stored.store != states.name or last is None or last.era < stored.era):
             raise StateUnavailable(
                 f"its state was kept in {stored.store}, but the state store of this node ({states.name}) does not have it. Give "
                 "all nodes the same `states`. If the state was moved or is lost, call singletons.accept_state_store() on this node"

@@ -52,9 +52,6 @@ class Sweeper:
             if not stored.store:
                 continue
             last = await states.fence(name)
-            highest = Fence(stored.era, self._store.status().revision + 1, 0)
-            if stored.store == states.name and last is not None and last < highest:
-                continue
             # In a new era, the store refuses what running owners would add to states that it does not have.
             era = 1 + max(stored.era, last.era if last is not None else 0)
             await self._store.txn([present(item.key)], [Put(item.key, Stored(era, states.name).encode())])

@@ -453,17 +453,30 @@ def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() ->
 
 
 @both
-@pytest.mark.parametrize("copied", [False, True], ids=["emptied", "from another cluster"])
-def test_after_a_store_is_accepted_running_owners_go_on_with_what_it_has(entity: bool, copied: bool) -> None:
+@pytest.mark.parametrize("change", ["emptied", "older", "of another cluster", "another store"])
+def test_after_a_store_is_accepted_running_owners_go_on_with_what_it_has(entity: bool, change: str) -> None:
     async def main() -> None:
         async with cluster(Jobs, states=(database := Database())) as sim:
             ref = await find(sim, Jobs, entity=entity)
             await ref.call(Jobs.add, 1)
-            database.fences = dict.fromkeys(database.fences if copied else (), Fence(0, 10**6, 1))
-            database.parts.clear()
-            await sim.node("n2").singletons.accept_state_store()
+            if change == "another store":
+                await sim.stop("n1")
+                sim.configure("n1", states=Database())
+                sim.restart("n1")
+                await (await sim.up("n1")).ready()
+                ref = await find(sim, Jobs, entity=entity)
+            else:
+                fence = Fence(0, 1 if change == "older" else 10**6, 1)
+                database.fences = {} if change == "emptied" else dict.fromkeys(database.fences, fence)
+                database.parts.clear()
+            await sim.node("n1").singletons.accept_state_store()
+            await sim.run_for(0.1)
             with pytest.raises(RemoteError, match="StaleFence"):  # what it has in memory is not there
                 await ref.call(Jobs.add, 2)
-            assert await ref.call(Jobs.add, 3) == 1
+            if change == "another store":
+                with pytest.raises(DoesNotStart, match="was kept in"):
+                    await ref.call(Jobs.add, 3)
+            else:
+                assert await ref.call(Jobs.add, 3) == 1
 
     simulate(main)
