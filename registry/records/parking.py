@@ -416,6 +416,8 @@ class Parking:
             await self._append(file, self._unwritten)
         except BaseException:
             file.close()
+            with suppress(OSError):  # it may have filled the disk
+                disk.remove(temporary)
             raise
         disk.rename(temporary, PATH)
         self._file = file

@@ -162,7 +162,7 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
                 instance.dialling = there, no_link
                 reachable = not no_link.done() and clock.monotonic() < began + LINK_S
         if not reachable and member is None and not await host.has_session(missing.node):
-            return None
+            return answer.result() if answer.done() else None
         try:
             async with timeout(clock, min(wait_s, left_s)):
                 awaited: list[asyncio.Future[Any]] = [answer] if no_link.done() else [answer, no_link]
@@ -217,8 +217,12 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
     if later and _must_wait(runner, instance, offer, later):
         return
     base = offer.checkpoint if missing.base == offer.revision else offer.in_doubt
-    if any(fence in missing.before and instance.has(fence, history) for fence in offer.holds):
-        if offer.shared == NOT_KNOWN:
+    earlier = [fence for fence in offer.holds if fence in missing.before]
+    lacking = [fence for fence in earlier if not instance.has(fence, history)]
+    if len(lacking) < len(earlier):
+        for fence in lacking:  # `shared` contains these too, so they have to be merged first
+            runner.send(offer.host, ParkedStateRequest(runner.host.pid, fence))
+        if offer.shared == NOT_KNOWN or lacking:
             runner.send(offer.host, ParkedStateRefused(offer.fence, OVERLAP))
             return
         base = offer.shared

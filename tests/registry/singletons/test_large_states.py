@@ -459,3 +459,37 @@ def test_a_state_that_cannot_be_set_aside_stays_parked(
             assert nodes.memory["b"].list("parked") == ["1.state", "states.log"]
 
     run(main())
+
+
+def test_a_state_that_contains_two_earlier_ones_loses_neither(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The state of b contains two earlier ones, and the present owner has only the first of them."""
+
+    async def main() -> None:
+        async with started() as nodes:
+
+            async def cut_off_b() -> None:
+                nodes.cut_off("b")
+                await nodes.wait(8)
+
+            with monkeypatch.context() as patch:
+                limit_disk(patch, nodes.memory["b"], 500_000)
+                await nodes.moved("b")
+                await nodes.call(Heavy.add, 100)
+                nodes["a"].draining = nodes["c"].draining = True
+                await nodes.wait(1)
+                await cut_off_b()
+                nodes.heal("b")
+                await nodes.runs_on("x", "b")
+                nodes["a"].draining = nodes["c"].draining = False
+                await nodes.wait(1)
+                await nodes.call(Heavy.add, 1000)
+                await cut_off_b()
+                await nodes.call(Heavy.add, 10_000)
+                await nodes["c"].move("x", nodes.full(nodes.owner("x")))
+                nodes.heal("b")
+            await nodes.wait(60)
+            assert await nodes.call(Heavy.add, 0) == 11_111
+
+    run(main())
