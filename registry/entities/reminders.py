@@ -22,6 +22,7 @@ KEEP = ""  # the name of the reminder that keeps an entity running
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
 STEADY_S = 10.0  # an entity that has run for this long had started well
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
+SET_S = 1.0  # by which the wall clock may move against the monotonic one unnoticed
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most
 REMINDER_BYTES = 16 * 1024  # of its name and its arguments
@@ -31,7 +32,10 @@ AT_ONCE = 500  # reminders that are loaded in one turn of the loop
 
 @dataclass(eq=False, slots=True)
 class Reminder:
-    """A call of `method` in the entity `key`. `due` is in seconds since 1970; after `tries` failures it waits `until` later."""
+    """A call of `method` in the entity `key`. `due` is in seconds since 1970; after `tries` failures it waits `until` later.
+
+    If it was set for a duration, it never has more than `longest_s` seconds to go, whatever the wall clocks have shown.
+    """
 
     key: bytes
     name: str
@@ -39,6 +43,7 @@ class Reminder:
     arguments: bytes
     due: float
     every_s: float | None = None
+    longest_s: float | None = None
     tries: int = 0
     until: float = 0.0
     waits: bool = field(default=False, init=False)  # it is in the heap
@@ -47,12 +52,23 @@ class Reminder:
     def at(self) -> datetime:
         return datetime.fromtimestamp(self.due, UTC)
 
+    @property
+    def is_for_a_time(self) -> bool:
+        return self.longest_s is None and not self.until
+
+    def left_s(self, now: float) -> float:
+        """How long it has to wait. Negative if it is overdue."""
+        left_s = self.due - now if self.longest_s is None else min(self.due - now, self.longest_s)
+        return min(self.until - now, MAX_DELAY_S) if self.until else left_s
+
     def following(self, now: float) -> "Reminder | None":
         """What replaces it after it was handled. Times that have passed meanwhile are left out."""
         if self.every_s is None:
             return None
         periods = max(0, floor((now - self.due) / self.every_s)) + 1
-        return replace(self, due=self.due + periods * self.every_s, tries=0, until=0.0)
+        return replace(
+            self, due=self.due + periods * self.every_s, longest_s=self.every_s, tries=0, until=0.0
+        )
 
     def postponed(self, now: float) -> "Reminder":
         """What replaces it after a failure."""
@@ -60,7 +76,9 @@ class Reminder:
         return replace(self, tries=self.tries + 1, until=now + delay_s)
 
     def encode(self) -> bytes:
-        return pack([self.method, self.arguments, self.due, self.every_s, self.tries, self.until])
+        return pack(
+            [self.method, self.arguments, self.due, self.every_s, self.longest_s, self.tries, self.until]
+        )
 
 
 def first_time(now: float, after_s: float | None, at: datetime | None, every_s: float | None) -> float:
@@ -129,7 +147,8 @@ class Reminders:
         self._deliver = deliver
         self._by_key: dict[bytes, dict[str, Reminder]] = {}
         self._count = 0
-        self._heap: list[tuple[float, int, Reminder]] = []  # also those that were replaced
+        self._heap: list[tuple[float, int, Reminder]] = []  # by monotonic time; also those that were replaced
+        self._offset_s = clock.wall() - clock.monotonic()  # when the heap was last sorted
         self._numbers = count()
         self._under_way: dict[Reminder, float] = {}  # since when; the oldest first
         self._loading: Pending[None] | None = None
@@ -206,7 +225,7 @@ class Reminders:
     async def _load(self) -> None:
         for number, (part, data) in enumerate((await self._owned.load_reminders()).items(), 1):
             key, name = unpack(part)
-            self._put(key, name, Reminder(key, name, *unpack(data)[:6]))
+            self._put(key, name, Reminder(key, name, *unpack(data)[:7]))
             if number % AT_ONCE == 0:
                 await asyncio.sleep(0)
 
@@ -244,15 +263,26 @@ class Reminders:
 
     def _schedule(self, reminder: Reminder) -> None:
         reminder.waits = True
-        heappush(self._heap, (max(reminder.due, reminder.until), next(self._numbers), reminder))
+        heappush(self._heap, self._entry(reminder))
         self._arm()
+
+    def _entry(self, reminder: Reminder) -> tuple[float, int, Reminder]:
+        return self._clock.monotonic() + reminder.left_s(self._clock.wall()), next(self._numbers), reminder
+
+    def _follow_wall_clock(self) -> None:
+        """If the wall clock was set, move the reminders that are for a time of day."""
+        offset_s = self._clock.wall() - self._clock.monotonic()
+        if abs(offset_s - self._offset_s) > SET_S:
+            self._offset_s = offset_s
+            self._heap = [self._entry(one[2]) if one[2].is_for_a_time else one for one in self._heap]
+            heapify(self._heap)
 
     def _arm(self) -> None:
         """Have `_look` called when the next reminder can be delivered."""
         if not self._heap or not self._owned.lasts():
             return
         now = self._clock.monotonic()
-        at = now + min(WAIT_S, self._heap[0][0] - self._clock.wall())
+        at = min(now + WAIT_S, self._heap[0][0])
         if len(self._under_way) >= UNDER_WAY:
             at = max(at, next(iter(self._under_way.values())) + UNDER_WAY_S)
         if max(at, now) < self._looks_at:
@@ -263,9 +293,10 @@ class Reminders:
 
     def _look(self) -> None:
         self._timer, self._looks_at = None, inf
+        self._follow_wall_clock()
         now, due = self._clock.monotonic(), []
         self._under_way = {one: since for one, since in self._under_way.items() if now < since + UNDER_WAY_S}
-        while self._heap and self._heap[0][0] <= self._clock.wall() and len(self._under_way) < UNDER_WAY:
+        while self._heap and self._heap[0][0] <= now and len(self._under_way) < UNDER_WAY:
             reminder = heappop(self._heap)[2]
             reminder.waits = False
             if self.is_current(reminder):

@@ -256,9 +256,10 @@ class Singleton(GenServer, Generic[State]):
         if name is not None and not (isinstance(name, str) and name):
             raise TypeError(f"the name of a reminder must be a str that is not empty, not {name!r:.100}")
         signature(self._quorate_methods[called]).bind(self, *args)
-        due = first_time(kernel.clock.wall(), after_s, at, every_s)
+        now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {})
+        due = first_time(now, after_s, at, every_s)
         reminder = Reminder(
-            keeper.key, name or called, called, kernel.codec.encode_call(args, {}), due, every_s
+            keeper.key, name or called, called, arguments, due, every_s, None if at else due - now
         )
         await keeper.reminders(self.fence).set(reminder)
 

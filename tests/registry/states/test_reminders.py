@@ -167,6 +167,41 @@ def test_a_reminder_that_comes_due_while_an_entity_retires_does_not_start_it_aga
     simulate(main)
 
 
+@pytest.mark.parametrize("moves", [False, True])
+@pytest.mark.parametrize("when", ["after_s", "every_s"])
+def test_a_clock_that_was_far_ahead_does_not_delay_a_reminder(when: str, moves: bool) -> None:
+    async def main() -> None:
+        async with cluster(Alarm) as sim:
+            ref = await find(sim, Alarm, entity=False)
+            await ref.call(Alarm.pending)
+            sim.jump(short := owner(sim), 86_400)
+            await ref.call(Alarm.set, "ring", **{when: 5})
+            sim.jump(short, -86_400)
+            await (move(sim) if moves else sim.run_for(2))
+            await sim.run_for(2.5)
+            assert Alarm.rang == []
+            await sim.run_for(7)
+            assert len(Alarm.rang) == (1 if when == "after_s" else 2)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("jump_s", [-100, 3000])
+def test_a_reminder_at_a_time_goes_by_the_clock_when_that_is_set(jump_s: int) -> None:
+    async def main() -> None:
+        async with cluster(Alarm) as sim:
+            ref = await find(sim, Alarm, entity=False)
+            at = datetime.fromtimestamp(sim.clock.wall() + max(5, jump_s + 70), UTC)
+            await ref.call(Alarm.set, "ring", at=at)
+            sim.jump(owner(sim), jump_s)
+            await sim.run_for(104 if jump_s < 0 else 69)
+            assert Alarm.rang == []
+            await sim.run_for(2)
+            assert Alarm.rang == [None]
+
+    simulate(main)
+
+
 def test_many_reminders_that_are_due_together_all_run() -> None:
     async def main() -> None:
         async with cluster(Alarm) as sim:
