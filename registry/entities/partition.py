@@ -58,6 +58,8 @@ STOPPED_FOR_ONE = 2  # that starts beyond the limit: more than one, because some
 SAVED_AT_ONCE = 50
 SOON_S = 0.02  # how often to look whether something has ended
 RETRY_S = 0.2
+CLOSED_S = 2.0  # while a move waits for reentrant calls, messages are held for this long ...
+OPEN_S = 4.0  # ... and then passed on for this long
 LIMITS = (
     1.7  # time limits of `hand_over` to stop all entities, after one for their messages; the caller allows 3
 )
@@ -480,14 +482,26 @@ class Partition(Singleton[Left]):
         return begun
 
     async def _until_at_rest(self, limit_s: float) -> None:
-        """Wait until no message is in progress, for at most `limit_s` seconds. What they wait for is passed on."""
+        """Wait until no message is in progress, for at most `limit_s` seconds. What they wait for is passed on.
+
+        Reentrant calls may wait for later messages, or for ever. While only those are left, messages are let through now and then.
+        """
         clock = self.around.clock
-        until = clock.monotonic() + limit_s
-        while self.around.gate() and clock.monotonic() < until:
-            until = min(until, clock.monotonic() + self.around.patience_s())
-            if all(entity.control is None or entity.control.at_rest for entity in self._active.values()):
-                return
-            await sleep(clock, SOON_S)
+        until, turns_at = clock.monotonic() + limit_s, clock.monotonic() + CLOSED_S
+        try:
+            while self.around.gate() and (now := clock.monotonic()) < until:
+                until = min(until, now + self.around.patience_s())
+                controls = [entity.control for entity in self._active.values() if entity.control is not None]
+                busy = [control for control in controls if not control.at_rest]
+                if not busy:
+                    return
+                if now >= turns_at and (self._open or all(control.reentrant_calls for control in busy)):
+                    self._open = not self._open and now + OPEN_S + CLOSED_S < until
+                    turns_at = now + (OPEN_S if self._open else CLOSED_S)
+                    self._take_unbegun()
+                await sleep(clock, SOON_S)
+        finally:
+            self._open = False
 
     async def _leave(self, entity: Activation, limit_s: float) -> None:
         """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""

@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate import Singleton, TooLarge, raises
+from quorate import Singleton, TooLarge, raises, reentrant
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import PARTS
 
@@ -198,6 +198,26 @@ def test_a_reminder_at_a_time_goes_by_the_clock_when_that_is_set(jump_s: int) ->
             assert Alarm.rang == []
             await sim.run_for(2)
             assert Alarm.rang == [None]
+
+    simulate(main)
+
+
+def test_a_move_that_waits_for_a_long_poll_lets_the_reminder_through_which_ends_it() -> None:
+    class Polled(Alarm):
+        @reentrant
+        async def poll(self) -> None:
+            await self.set_reminder(self.ring, after_s=1)
+            while not self.rang:  # noqa: ASYNC110 -- the time is simulated
+                await asyncio.sleep(0.1)
+
+    async def main() -> None:
+        async with cluster(Polled) as sim:
+            polling = sim.start("n1", (await find(sim, Polled, entity=True)).within(5).call(Polled.poll))
+            await sim.run_for(0.5)
+            sim.node(before := owner(sim)).singletons.draining = True
+            await polling
+            await sim.run_for(4)
+            assert owner(sim) != before
 
     simulate(main)
 
