@@ -19,7 +19,7 @@ from quorate.registry.errors import ClaimLost
 from quorate.registry.states.owned import Pending
 
 from .singleton import Singleton
-from .stored_state import MESSAGE, Message, StoredState
+from .stored_state import CURRENT_MESSAGE, Message, StoredState
 from .versions import Versioned, require_readable
 
 
@@ -83,9 +83,8 @@ class Durable(Singleton[Any]):
         stored._close()
         if stored._owned.lasts() and stored._failure is None:  # otherwise no caller was told of these changes
             await stored._saved()
-        if (
-            self.state_version and not self._quorate_host().key
-        ):  # so that a node with a lower one refuses the move
+        if self.state_version and not self._quorate_host().key:
+            # A singleton's version moves with it, so that a node with an older class can refuse the move.
             return Versioned(state, self.state_version)
         return state
 
@@ -111,7 +110,7 @@ def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
 
 async def _saved(state: StoredState, work: Awaitable[Any], told: tuple[type[Exception], ...] = ()) -> Any:
     """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
-    MESSAGE.set(message := Message())
+    CURRENT_MESSAGE.set(message := Message())
     replies = True
     try:
         return await work

@@ -29,7 +29,7 @@ class Message:
         self.over = False
 
 
-MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
+CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
 
 
 class Table(MutableMapping[Any, Any]):
@@ -189,7 +189,7 @@ class StoredState:
             self._change(VERSION, self._first.pop(VERSION))
 
     def _end(self, message: Message, *, completed: bool) -> None:
-        """A message is over. If it was not `completed`, its changes must not be saved, so none can be."""
+        """A message is over. If it was not `completed`, its changes must not be saved, so all unsaved ones are dropped."""
         message.over = True
         if message in self._changing:
             self._changing.remove(message)
@@ -232,7 +232,7 @@ class StoredState:
             raise RuntimeError("the state cannot be changed any more, because it was handed over")
         if self._set(part, data):
             self._unsaved[part] = data
-            if (message := MESSAGE.get()) is not None and not message.over:
+            if (message := CURRENT_MESSAGE.get()) is not None and not message.over:
                 self._changing.add(message)
             if data is not None and self._first:
                 self._change(*self._first.popitem())

@@ -76,6 +76,11 @@ def entity_key(partition: bytes, key: bytes) -> bytes:
     return _checked(b"%s%s\0%s" % (ENTITIES, partition, key), KEY_LIMIT_BYTES)
 
 
+def sized(data: bytes) -> bytes:
+    """A part of a key with its length in front, so that no part is a prefix of another."""
+    return len(data).to_bytes(2, "big") + data
+
+
 def encode_name(name: object) -> bytes:
     """Encode a name. Equal names give equal bytes; `1`, `True` and `"1"` are three different names.
 

@@ -118,9 +118,8 @@ class StateFiles:
         for path in unused:
             file = self._disk.open(path)
             try:
-                for size in reversed(
-                    range(0, file.size(), SYNC_BYTES)
-                ):  # to free it all at once blocks the loop
+                # Freeing a large file in one step would block the loop.
+                for size in reversed(range(0, file.size(), SYNC_BYTES)):
                     file.truncate(size)
                     await asyncio.sleep(0)
             finally:

@@ -22,7 +22,7 @@ from quorate.consensus import (
 )
 from quorate.core import TooLarge, pack, unpack
 from quorate.hashing import hash64
-from quorate.registry.records.keys import PARTS
+from quorate.registry.records.keys import PARTS, sized
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .port import Changes, Fence, stale
@@ -47,14 +47,14 @@ class CoordinationStates:
         return _fence_in(await self._store.get(_head(owner)))
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        buckets = await self._store.range(_head(owner) + _sized(key))
+        buckets = await self._store.range(_head(owner) + sized(key))
         return {part: value for bucket in buckets for part, value in _parts_in(bucket).items()}
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         head = _head(owner)
         touched: defaultdict[bytes, dict[bytes, bytes | None]] = defaultdict(dict)
         for part, value in changes.items():
-            touched[head + _sized(key) + bytes([hash64(part) % BUCKETS])][part] = value
+            touched[head + sized(key) + bytes([hash64(part) % BUCKETS])][part] = value
         paths = [head, *touched]
         found = [self._store.peek(path).value for path in paths]
         fresh = False  # whether `found` is from the store itself, not from this node's copy
@@ -88,12 +88,8 @@ class CoordinationStates:
         """The store belongs to the node."""
 
 
-def _sized(data: bytes) -> bytes:
-    return len(data).to_bytes(2, "big") + data
-
-
 def _head(owner: bytes) -> bytes:
-    return PARTS + _sized(owner)
+    return PARTS + sized(owner)
 
 
 def _revision(item: KeyValue | None) -> int:

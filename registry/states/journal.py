@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import TooLarge, pack, unpack
-from quorate.registry.records.keys import ON_VOTERS
+from quorate.registry.records.keys import ON_VOTERS, sized
 
 from .port import Changes
 
@@ -34,10 +34,6 @@ class Progress(NamedTuple):
     def is_current(self, floor: int) -> bool:
         """Whether the replica and the journal together have every change."""
         return self.whole and self.position >= floor
-
-
-def sized(data: bytes) -> bytes:
-    return len(data).to_bytes(2, "big") + data
 
 
 def encode_record(prefix: bytes, changes: Changes | None) -> bytes:

@@ -58,7 +58,7 @@ def reminders_of(name: bytes) -> bytes:
 
 
 class Stores:
-    """What all ownerships of a node share. Without `states`, states are kept where the reminders are."""
+    """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None."""
 
     def __init__(
         self,

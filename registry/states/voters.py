@@ -23,10 +23,11 @@ from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store
 from quorate.core import ProcessNode, QuorateError, sleep, timeout
 from quorate.core.processes.calls import Request
 from quorate.core.processes.kernel import node_itself
+from quorate.registry.records.keys import sized
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import journal, replica
-from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress, sized
+from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
 from .port import Changes, Fence, stale
 from .replica import Mark, Page
 from .sqlite import Database

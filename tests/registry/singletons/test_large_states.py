@@ -132,17 +132,23 @@ def intercept(monkeypatch: pytest.MonkeyPatch, act: Callable[[Any, Callable[[], 
     )
 
 
+def message_types(monkeypatch: pytest.MonkeyPatch) -> list[type]:
+    """A list that gets the type of each message about a singleton from now on."""
+    seen: list[type] = []
+
+    def note(item: object, deliver: Callable[[], None]) -> None:
+        seen.append(type(item))
+        deliver()
+
+    intercept(monkeypatch, note)
+    return seen
+
+
 def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
-        seen: list[type] = []
-
-        def note(item: object, deliver: Callable[[], None]) -> None:
-            seen.append(type(item))
-            deliver()
-
-        intercept(monkeypatch, note)
+        seen = message_types(monkeypatch)
         async with started() as nodes:
             nodes.slow_disk(monkeypatch, "b")
             await nodes.moved("b")
@@ -389,13 +395,7 @@ def test_the_source_keeps_its_copy_if_the_singleton_crashes_on_a_full_disk_and_i
 
 def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        seen: list[type] = []
-
-        def note(item: object, deliver: Callable[[], None]) -> None:
-            seen.append(type(item))
-            deliver()
-
-        intercept(monkeypatch, note)
+        seen = message_types(monkeypatch)
         async with started() as nodes:
             refused = limit_disk(monkeypatch, nodes.memory["b"], 500_000)
             await nodes.moved("b")
