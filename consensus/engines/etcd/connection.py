@@ -9,6 +9,7 @@ because its client has no TLS, and its watches end with their member.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from typing import Any, Final
 
 import grpc
@@ -25,6 +26,7 @@ Code = grpc.StatusCode
 Request = Any  # the generated classes have no types
 
 PAUSE_S: Final = 0.05  # before another member is tried
+_NOWHERE: Final = "unix:/dev/null"
 _OPTIONS: Final = [
     # etcd closes connections that ask more often than every 5 s, or while there are no calls.
     ("grpc.keepalive_time_ms", 6000),
@@ -209,7 +211,15 @@ class Connection:
         self.check()
 
     async def close(self) -> None:
+        """Cancel all calls, and wait until gRPC has reported their end.
+
+        It reports to the event loop that made a call. If that is closed by then, an error is logged in the next loop that uses gRPC.
+        It has no way to wait for cancelled calls, but its reports are in one queue. So this makes one more call, which fails.
+        """
         await asyncio.gather(*(channel.close() for channel in self._channels))
+        async with grpc.aio.insecure_channel(_NOWHERE) as channel:
+            with suppress(grpc.aio.AioRpcError):
+                await channel.unary_unary("/")(b"", timeout=0)
 
     async def _send(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
         self.check()

@@ -82,8 +82,10 @@ class EtcdCluster(Cluster):
         own._keeper.session.unsubscribe_all()
         assert own._timer is not None
         own._timer.cancel()
-        for task in list(own._tasks):
+        for task in (tasks := list(own._tasks)):
             task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await own._connection.close()
 
     async def restart(self, store: Store) -> Store:
         new = self.start(self.names[store])

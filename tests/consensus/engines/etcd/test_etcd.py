@@ -726,3 +726,21 @@ def test_a_store_whose_copy_has_failed_gives_up_its_session_and_says_so(tmp_path
                 await store.get(b"k")
 
     run(main())
+
+
+def test_a_closed_store_leaves_nothing_for_the_next_event_loop(tmp_path: Path) -> None:
+    """gRPC reports late completions in whichever loop uses it next. That happened after one in five."""
+
+    async def use(members: Members) -> None:
+        cluster = EtcdCluster(members, 2, Timing.wan())
+        for store in cluster.stores:
+            await store.get(b"key")
+        for store in cluster.stores:
+            await store.close()
+
+    async def main() -> None:
+        async with Members(tmp_path, 1) as members:
+            for _ in range(40):
+                await asyncio.to_thread(run, use(members))
+
+    run(main())
