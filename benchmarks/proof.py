@@ -2,7 +2,7 @@
 
     python -m benchmarks.proof singletons 50000
     python -m benchmarks.proof entities 1000000
-    python -m benchmarks.proof kept 50000
+    python -m benchmarks.proof partitioned 50000
 
 Three voters run them, with the preset `lan`. This process is a member without singletons. It starts them all, and then calls
 random ones at a fixed rate. Each call has a number, which the callee adds to its checkpoint before it replies. Meanwhile the first
@@ -34,7 +34,8 @@ from quorate.registry.records.singleton_records import decode_owner
 
 from .singletons import LIMIT_S, QUIET_S, Cluster, cluster, each, until
 
-OPTIONS = ("--export", "benchmarks.proof:Counter", "--drain-s", "100")  # of each node
+EXPORTS = ("--export", "benchmarks.proof:Counter", "--export", "benchmarks.proof:PartitionedCounter")
+OPTIONS = (*EXPORTS, "--drain-s", "100")  # of each node
 
 
 class Counter(quorate.Singleton[list[int]], name="counter"):
@@ -57,6 +58,10 @@ class Counter(quorate.Singleton[list[int]], name="counter"):
         return self.calls or []
 
 
+class PartitionedCounter(Counter, name="partitioned counter"):
+    partitioned = True
+
+
 async def singleton(node: Node, key: int) -> Ref[Counter]:
     return await node.singleton(Name(Counter, f"counter/{key}"), timeout_s=LIMIT_S)
 
@@ -65,17 +70,14 @@ async def entity(node: Node, key: int) -> Ref[Counter]:
     return node.entity(Counter, f"counter/{key}")
 
 
-async def kept(node: Node, key: int) -> Ref[Counter]:
-    ref = await entity(node, key)
-    await ref.within(LIMIT_S).call(Counter.keep_running)  # as `singletons.keep` does, with a longer timeout
-    return ref
+async def partitioned(node: Node, key: int) -> Ref[Counter]:
+    return await node.singleton(Name(PartitionedCounter, f"counter/{key}"), timeout_s=LIMIT_S)
 
 
-Find = Callable[[Node, int], Awaitable[Ref[Counter]]]
-KINDS: dict[str, tuple[Find, Find]] = {  # how to start one, and how to refer to it afterwards
-    "singletons": (singleton, singleton),
-    "entities": (entity, entity),
-    "kept": (kept, entity),
+KINDS: dict[str, Callable[[Node, int], Awaitable[Ref[Counter]]]] = {
+    "singletons": singleton,
+    "partitioned": partitioned,
+    "entities": entity,
 }
 
 
@@ -104,7 +106,7 @@ class Trial:
     def __init__(self, node: Node, kind: str, count: int) -> None:
         self.phases = [Phase("start")]
         self._node = node
-        self._start, self._find = KINDS[kind]
+        self._find = KINDS[kind]
         self._count = count
         self._acknowledged: dict[int, list[int]] = defaultdict(list)  # the numbers of calls, by key
         self._owners: dict[bytes, str] = {}  # the nodes of singletons or partitions
@@ -143,11 +145,7 @@ class Trial:
 
     async def start(self) -> None:
         """Start all, and wait until each has answered."""
-
-        async def started(key: int) -> None:
-            await (await self._start(self._node, key)).within(LIMIT_S).call(Counter.read)
-
-        await each(started, range(self._count))
+        await each(self._read, range(self._count))
 
     async def load(self, group: asyncio.TaskGroup, per_s: int) -> None:
         """Make calls in the tasks of `group`, until this is cancelled."""
@@ -264,7 +262,7 @@ def main(
     ] = 20.0,
     grace_s: Annotated[
         float, typer.Option(help="for how long after the lease a name may have no owner")
-    ] = 10.0,
+    ] = 2.0,
     log: Annotated[Path, typer.Option(help="where the nodes write their logs")] = Path("/dev/null"),
 ) -> None:
     """Kill, pause, add and drain nodes under load. Exit code 1: a call was lost or repeated, or a name had no owner for too long."""

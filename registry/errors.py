@@ -13,7 +13,7 @@ QuorateError
         └── SingletonConflict   a singleton (perhaps of another class) has the name
 """
 
-from quorate.core import CallError, Pid, QuorateError
+from quorate.core import CallError, NoProcess, Pid, QuorateError
 
 
 class RegistryError(QuorateError):
@@ -87,3 +87,7 @@ class StaleFence(SingletonError):
 
 class SingletonConflict(SingletonError):
     """A singleton, perhaps of another class, has the name. Use that singleton, or choose another name."""
+
+
+class Removed(NoProcess):
+    """A partition tells its host that it has refused a call for good. The caller gets `NoProcess`."""

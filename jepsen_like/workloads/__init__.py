@@ -23,6 +23,7 @@ from .entities import EntitiesWorkload
 from .jobs import JobsWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
+from .partitioned import PartitionedWorkload
 from .register import RegisterWorkload
 from .registry import RegistryWorkload
 from .singletons import SingletonsWorkload
@@ -34,6 +35,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         SingletonsWorkload,
         EntitiesWorkload,
         JobsWorkload,
+        PartitionedWorkload,
         DurableWorkload,
         RegisterWorkload,
         MessagesWorkload,
@@ -69,6 +71,7 @@ __all__ = [
     "MemoryWorkload",
     "MessagesWorkload",
     "Outcome",
+    "PartitionedWorkload",
     "PlannedOp",
     "RegisterWorkload",
     "RegistryWorkload",

@@ -2,21 +2,67 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, Protocol
 
-from quorate.core import Caller, NoProcess, Pid, Ref, Request
+from quorate.consensus import Store
+from quorate.core import Caller, Clock, Codec, NoProcess, Pid, ProcessNode, Ref, Request
+from quorate.registry.backlog import Backlog
 from quorate.registry.errors import ClaimLost
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import decode_name, holds_singletons
+from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.owned import Owned
 
 from .checkpoints import Checkpoints
 from .held_process import HeldProcess
+from .pacer import Pacer
 from .reminders import Reminders
-from .singleton import Parked
-from .surroundings import Surroundings
+from .singleton import Parked, Singleton
 
 log = logging.getLogger("quorate.registry")
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What a partition and its entities need from their node. `name` is the encoded name of the partition."""
+
+    node: ProcessNode
+    kind: type[Singleton[Any]]
+    name: bytes
+    store: Store
+    groups: TxnGroups
+    session: int
+    gate: Callable[[], bool]
+    lasts_s: Callable[[], float]
+    patience_s: Callable[[], float]
+    park_s: float
+    siblings: set[object]  # the partitions of this class that run on the node
+    backlog: Backlog
+    pacer: Pacer
+    task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
+    encode_state: Callable[[object, str], bytes]
+    decode_state: Callable[[bytes], object]
+    ref: Callable[[bytes], Ref[Any]]  # by the encoded key of an entity
+    may_lack: Callable[[], bool]  # see `Checkpoints`
+    owned: Owned
+    reminders: Reminders
+    starts: Backlog
+    names: Callable[[], Iterable[bytes]]  # of the singletons in the partition
+    mark_used: Callable[[], None]  # the partition acts, although it may have had no message
+    report: Callable[[str, bytes], None]  # see `HostContext.report`
+
+    @property
+    def codec(self) -> Codec:
+        return self.node.kernel.codec
+
+    @property
+    def clock(self) -> Clock:
+        return self.node.runtime.clock
+
+    def describe(self, key: bytes) -> str:
+        """An entity in the words of the log."""
+        return f"the {'singleton' if holds_singletons(self.name) else 'entity'} {decode_name(key)!r} ({self.kind.__qualname__})"
 
 
 class Passed:
@@ -45,6 +91,11 @@ class Passed:
     def number(self) -> int:
         """Messages are numbered in the order in which they arrived."""
         return int(getattr(self.caller, "number", 0))
+
+    @property
+    def is_call(self) -> bool:
+        """Whether its sender waits for a reply."""
+        return bool(getattr(self.caller, "is_call", False))
 
     def reply(self, value: object) -> None:
         self.entity = None
@@ -157,6 +208,8 @@ class Activation(HeldProcess):
             self.control.hold()
             waiting = [message.caller for message in self.control.take_mailbox() if type(message) is Request]
             unbegun += [caller for caller in waiting if type(caller) is Passed]
+        for message in unbegun:
+            message.entity = None
         return unbegun
 
     # Services for the entity

@@ -157,7 +157,7 @@ class HeldProcess:
         self.hold_jobs()
         done = await self._message_done(clock, patience_s)
         assert self.control is not None
-        jobs = self._work is not None and self._work.running
+        jobs = self.runs_jobs
         calls = not done or self.control.reentrant_calls
         return " and ".join([what for what, left in (("jobs", jobs), ("calls", calls)) if left])
 
@@ -183,6 +183,11 @@ class HeldProcess:
         """Begin no job from now on."""
         if self._work is not None:
             self._work.hold()
+
+    @property
+    def runs_jobs(self) -> bool:
+        """Whether a job is in progress."""
+        return self._work is not None and bool(self._work.running)
 
     @property
     def _work(self) -> Work | None:

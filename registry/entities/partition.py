@@ -17,7 +17,7 @@ from contextvars import Context
 from functools import partial
 from inspect import isawaitable
 from itertools import islice
-from typing import Any
+from typing import Any, ClassVar
 
 from quorate.consensus import StoreError
 from quorate.core import (
@@ -38,13 +38,12 @@ from quorate.core import (
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.routing.messages import RECONCILE, REMINDER
 
-from .activation import Activation, Passed
+from .activation import Activation, Passed, Surroundings
 from .checkpoints import Checkpoints, require_small
 from .held_process import Handed, HandOverTooSlow
 from .pacer import Countdown
 from .reminders import Due
 from .singleton import Parked, Singleton, begin, gated
-from .surroundings import Surroundings
 from .versions import require_readable, version_of
 
 log = logging.getLogger("quorate.registry")
@@ -72,6 +71,7 @@ Left = dict[bytes, list[Any]]
 class Partition(Singleton[Left]):
     """See the module."""
 
+    activation: ClassVar[type[Activation]] = Activation
     around: Surroundings
     checkpoints: Checkpoints
 
@@ -123,8 +123,7 @@ class Partition(Singleton[Left]):
             entity.accept(message)
         else:
             self._make_room()
-            entity = Activation(self.around, self.checkpoints, self.fence, message.key, self)
-            self._active[message.key] = entity
+            entity = self._activate(message.key)
             entity.accept(message)
             self._start(entity)
         entity.used_at = self.around.clock.monotonic()
@@ -138,6 +137,10 @@ class Partition(Singleton[Left]):
             self._take(message)
 
     # Starting
+
+    def _activate(self, key: bytes) -> Activation:
+        entity = self._active[key] = self.activation(self.around, self.checkpoints, self.fence, key, self)
+        return entity
 
     def _start(self, entity: Activation) -> None:
         """Start the process of an entity. It handles no message until it has taken its state over."""
@@ -158,8 +161,8 @@ class Partition(Singleton[Left]):
         entity.server, entity.control = server, control
         server.name, server.fence, server._quorate_keeper = entity.term, self.fence, entity
         control.on_exit = entity.exited
-        if self._timer is None and around.kind.idle_after_s is not None:
-            self._timer = around.clock.call_later(self._look_s(around.kind.idle_after_s), self._look)
+        if self._timer is None and (idle_s := self._idle_after_s()) is not None:
+            self._timer = around.clock.call_later(self._look_s(idle_s), self._look)
         if not around.kind._quorate_starts_plainly:
             steps: object = begin(server, state, control)
             entity.open_mailbox()
@@ -200,7 +203,6 @@ class Partition(Singleton[Left]):
         trace = error if isinstance(error, Exception) else None
         log.error("%s; %d messages to it were not handled", text, len(unbegun), exc_info=trace)
         for message in unbegun:
-            message.entity = None
             message.fail(DoesNotStart(f"{text}; the call was not handled"))
 
     def entity_exited(self, entity: Activation, reason: object) -> None:
@@ -221,7 +223,6 @@ class Partition(Singleton[Left]):
         if self._active.get(entity.key) is not entity:
             return
         del self._active[entity.key]
-        self.around.reminders.ended(entity.key, on_purpose=entity.ending)
         if entity.refuses:
             self._not_started(entity, "it has retired in take_over")
         elif entity.begun or entity.ending or self._over or not self.around.gate():
@@ -231,12 +232,15 @@ class Partition(Singleton[Left]):
 
     # Stopping
 
+    def _idle_after_s(self) -> float | None:
+        return self.around.kind.idle_after_s
+
     def _look_s(self, idle_s: float) -> float:
         return max(min(LOOK_S, idle_s), LEAST_LOOK_S)
 
     def _look(self) -> None:
         """Stop the entities that have been idle for a while."""
-        clock, idle_s, self._timer = self.around.clock, self.around.kind.idle_after_s, None
+        clock, idle_s, self._timer = self.around.clock, self._idle_after_s(), None
         if idle_s is None or not self._open:
             return
         now = clock.monotonic()
@@ -273,12 +277,7 @@ class Partition(Singleton[Left]):
 
     def _stop_idle(self, entity: Activation) -> None:
         """Stop an idle entity, once its state is saved."""
-        if (
-            self._open
-            and self._active.get(entity.key) is entity
-            and entity.rests()
-            and not self.around.reminders.keeps(entity.key)
-        ):
+        if self._open and self._active.get(entity.key) is entity and entity.rests():
             entity.stopping = self.around.task(self._save_idle(entity))
 
     async def _save_idle(self, entity: Activation) -> None:

@@ -2,8 +2,6 @@
 
 The coordination store keeps them. The owner of a singleton or a partition loads them when it starts, and delivers each as a message
 when it is due. A reminder is deleted, or set to its next time, when its method has returned. So it runs at least once.
-
-An entity that is kept running has a reminder without a name, which is due whenever the entity has no process.
 """
 
 import asyncio
@@ -18,9 +16,7 @@ from quorate.core import Clock, Exit, Timer, TooLarge, pack, unpack
 from quorate.registry.backlog import Backlog
 from quorate.registry.states.owned import Owned, Pending
 
-KEEP = ""  # the name of the reminder that keeps an entity running
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
-STEADY_S = 10.0  # an entity that has run for this long had started well
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 SET_S = 1.0  # by which the wall clock may move against the monotonic one unnoticed
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
@@ -124,7 +120,7 @@ class Due:
     async def handle(self, call: Callable[[Reminder], Awaitable[bool]]) -> None:
         """Make the call, if the reminder is current. It returns False if it could not be made."""
         reminders, reminder = self.reminders, self.reminder
-        if reminder.name == KEEP or not self.current:
+        if not self.current:
             return
         try:
             made = await call(reminder)
@@ -190,18 +186,6 @@ class Reminders:
         return self._change(
             key, lambda: {one: None for one in self._by_key.get(key, {}) if name in (None, one)}
         )
-
-    def keeps(self, key: bytes) -> bool:
-        """Whether the entity is to be kept running."""
-        return KEEP in self._by_key.get(key, ())
-
-    def ended(self, key: bytes, *, on_purpose: bool) -> None:
-        """The process of an entity has ended. If it is to be kept running, start it again, after a delay if it keeps failing."""
-        reminder = self._by_key.get(key, {}).get(KEEP)
-        if reminder is not None and not reminder.waits:
-            if on_purpose or self._clock.wall() > reminder.until + STEADY_S:
-                reminder.tries = 0
-            self._try_again(reminder)
 
     # For deliveries
 

@@ -57,10 +57,9 @@ from quorate.core import (
 )
 from quorate.registry.errors import NotASingleton
 from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
-from quorate.registry.routing.router import idempotent
 from quorate.registry.states.owned import Owned, Pending
 
-from .reminders import KEEP, Due, Reminder, Reminders, first_time
+from .reminders import Due, Reminder, Reminders, first_time
 from .schedule import Schedule, Work, apart, run_job, schedules_of
 from .versions import marked, upgraded
 
@@ -127,6 +126,12 @@ class Singleton(GenServer, Generic[State]):
     does. `Ref.of(self)` is that ref, from `take_over` on.
     """
 
+    partitioned: ClassVar[bool] = False
+    """New singletons of this class share 1,024 owners, instead of having one each. Set it if there are thousands of them.
+
+    They move together, their states have at most 1 MiB, and the class cannot define `reconcile`.
+    """
+
     idle_after_s: ClassVar[float | None] = 300.0
     """An entity of this class is stopped after so many seconds without a message, if it has started nothing that goes on. None: never."""
 
@@ -167,15 +172,18 @@ class Singleton(GenServer, Generic[State]):
             raise TypeError(
                 f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
             )
+        if cls.partitioned and cls.reconcile is not Singleton.reconcile:
+            raise TypeError(
+                f"{cls.__qualname__} is partitioned, so its reconcile would never be called; remove one of the two"
+            )
         if cls.state_version:
             methods.pop("upgrade", None)
         cls._quorate_checkpoint_version = cls.state_version
-        cls._quorate_starts_plainly = not (cls._quorate_runs or cls.state_version)
+        cls._quorate_starts_plainly = not (cls._quorate_runs or cls._quorate_jobs or cls.state_version)
         own: dict[str, Callable[..., Any]] = {
             MESSAGE: _message,
             RECONCILE: _reconcile,
             REMINDER: _remind,
-            "keep_running": cls.keep_running,
         }
         cls._quorate_set_methods({**methods, **own})
 
@@ -274,22 +282,7 @@ class Singleton(GenServer, Generic[State]):
         """The next time of each reminder, by name."""
         keeper = self._quorate_host("have reminders")
         own = await keeper.reminders(self.fence).of(keeper.key)
-        return {name: reminder.at for name, reminder in own.items() if name != KEEP}
-
-    @idempotent
-    async def keep_running(self, keep: bool = True) -> None:
-        """Keep this entity running as a singleton is, until `keep_running(False)` or `retire`. Others may call this, too.
-
-        It is not stopped when it is idle, and is started again after a move, a crash, or the death of its node.
-        """
-        keeper = self._quorate_host("be kept running")
-        if not keeper.key:
-            return  # a singleton always runs
-        reminders = keeper.reminders(self.fence)
-        if not keep:
-            await self.cancel_reminder(KEEP)
-        elif KEEP not in await reminders.of(keeper.key):
-            await reminders.set(Reminder(keeper.key, KEEP, "", b"", 0.0))
+        return {name: reminder.at for name, reminder in own.items()}
 
     async def retire(self) -> None:
         """End this singleton or entity, and delete its state and its reminders. `hand_over` is not called.

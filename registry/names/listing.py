@@ -73,7 +73,7 @@ def _listed(store: Store, codec: Codec, item: KeyValue, name: bytes) -> Listed:
             entry = decode_entry(codec, item)
             return Listed(entry.name, entry.pid.node, entry.fence, pid=entry.pid, metadata=entry.metadata)
         want = decode_spec(codec, item)
-        record = store.peek(OWNERS + name).value
+        record = store.peek(OWNERS + (want.partition(name) or name)).value
         own = decode_owner(codec, record) if record is not None else None
     except DecodeError:
         # This node does not have the classes that it needs to decode the record.

@@ -9,6 +9,7 @@ from quorate.consensus import (
     Compare,
     Delete,
     Get,
+    KeyValue,
     Op,
     Put,
     Store,
@@ -17,7 +18,7 @@ from quorate.consensus import (
     created_at,
     unchanged,
 )
-from quorate.core import ProcessNode, sleep, timeout
+from quorate.core import DecodeError, ProcessNode, sleep, timeout
 from quorate.registry.errors import NameTaken, NotASingleton, SingletonConflict, SingletonError
 from quorate.registry.names.registration import decode_entry, term_of
 from quorate.registry.records.directory import Directory
@@ -35,6 +36,8 @@ from quorate.registry.records.keys import (
     PartitionName,
     decode_name,
     encode_name,
+    entity_key,
+    singletons_partition,
 )
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
@@ -68,49 +71,22 @@ class Wants:
 
     async def add(
         self, key: bytes, term: object, kind: type | str, settings: Mapping[str, Any], timeout_s: float | None
-    ) -> None:
-        """Have the singleton `term` run from now on. If it was removed before, wait until nothing is left of it.
+    ) -> SingletonSpec:
+        """Have the singleton `term` run from now on, and return its spec. If it was removed before, wait until nothing is left of it.
 
         `kind` is its class, or the name under which that is exported. `settings` are fields of its spec; the others stay as they
         are. Raises `SingletonConflict` and `NameTaken`.
         """
-        want = SingletonSpec(
-            kind if isinstance(kind, str) else self._node.exports.known_as(kind), term, **settings
-        )
-        put = Put(WANTS + key, encode_spec(self._codec, want))
-        else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
-        until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
-        free: Compare = absent(NAMES + key)
-        first: Op = Get(NAMES + key)
-        while True:
-            result = await self._store.txn(
-                [absent(WANTS + key), absent(OWNERS + key), free],
-                [first, put, *left_by(key)],
-                else_,
-                timeout_s=timeout_s,
-            )
-            if result.succeeded:
-                if not self.is_exported(want.kind):
-                    log.warning(
-                        "no node exports %s, so the singleton %r waits until one does", want.kind, term
-                    )
-                return
-            item, registered, owner_before = result.results
-            if item is not None:
-                break
-            if owner_before is not None:
-                if self._clock.monotonic() > until:
-                    where = decode_owner(self._codec, owner_before).node
-                    raise SingletonConflict(
-                        f"the singleton {term!r} was removed, and has not stopped yet on {where}; nothing was changed"
-                    )
-                await sleep(self._clock, RETRY_S)
-            free, first = absent(NAMES + key), Get(NAMES + key)
-            if registered is not None:
-                owner = decode_entry(self._codec, registered)
-                if not self._node.kernel.has_ended(owner.pid):
-                    raise NameTaken(term, owner.pid, owner.fence)
-                free, first = created_at(NAMES + key, owner.fence), Delete(NAMES + key)
+        want = self._new_spec(term, kind, settings)
+        if (partition := want.partition(key)) is not None:
+            entity_key(partition, key)  # raises `TooLarge`
+            if partition not in self._directory.wants:
+                await self._add_partition(partition, timeout_s)
+        item = await self._create(key, want, timeout_s)
+        if item is None:
+            if not self.is_exported(want.kind):
+                log.warning("no node exports %s, so the singleton %r waits until one does", want.kind, term)
+            return want
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
             if isinstance(kind, str):
@@ -123,6 +99,49 @@ class Wants:
             )
         if replace(known, **settings) != known:
             await self._change(term, lambda want: replace(want, **settings), timeout_s)
+        return known
+
+    def _new_spec(self, term: object, kind: type | str, settings: Mapping[str, Any]) -> SingletonSpec:
+        """A singleton of a partitioned class shares its owner, unless it has to be placed by itself."""
+        exports = self._node.exports
+        name, known = (
+            (kind, exports.startable(kind)) if isinstance(kind, str) else (exports.known_as(kind), kind)
+        )
+        want = SingletonSpec(name, term, **settings)
+        return replace(want, partitioned=bool(getattr(known, "partitioned", False)) and not want.is_placed)
+
+    async def _create(self, key: bytes, want: SingletonSpec, timeout_s: float | None) -> KeyValue | None:
+        """Write the record of a new singleton. If there is a singleton of that name, return its record instead."""
+        term, put = want.key, Put(WANTS + key, encode_spec(self._codec, want))
+        else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
+        until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
+        free: Compare = absent(NAMES + key)
+        first: Op = Get(NAMES + key)
+        while True:
+            result = await self._store.txn(
+                [absent(WANTS + key), absent(OWNERS + key), free],
+                [first, put, *left_by(key)],
+                else_,
+                timeout_s=timeout_s,
+            )
+            if result.succeeded:
+                return None
+            item, registered, owner_before = result.results
+            if item is not None and not decode_spec(self._codec, item).removed:
+                return item
+            if item is not None or owner_before is not None:
+                if self._clock.monotonic() > until:
+                    where = f" on {decode_owner(self._codec, owner_before).node}" if owner_before else ""
+                    raise SingletonConflict(
+                        f"the singleton {term!r} was removed, and has not stopped yet{where}; nothing was changed"
+                    )
+                await sleep(self._clock, RETRY_S)
+            free, first = absent(NAMES + key), Get(NAMES + key)
+            if registered is not None:
+                owner = decode_entry(self._codec, registered)
+                if not self._node.kernel.has_ended(owner.pid):
+                    raise NameTaken(term, owner.pid, owner.fence)
+                free, first = created_at(NAMES + key, owner.fence), Delete(NAMES + key)
 
     async def exported(self, kind: str) -> str:
         """Return the name under which a running node exports the class `module.Class` or `module:Class`. Raises `NotASingleton`."""
@@ -144,6 +163,9 @@ class Wants:
         own, want = Get(OWNERS + key), await self._store.get(WANTS + key, timeout_s=timeout_s)
         if want is None:
             raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
+        if self._is_partitioned(want):
+            await self._remove_partitioned(want, until, timeout_s)
+            return
         # If the outcome is unknown, it may happen later, but never to a new singleton of that name.
         guard = created_at(WANTS + key, want.create_revision)
         result = await self._store.txn(
@@ -158,6 +180,28 @@ class Wants:
         except (StoreError, TimeoutError):
             where = decode_owner(self._codec, own_record).node
             raise SingletonError(f"{term_of(name)!r} was removed, but it may still run on {where}") from None
+
+    def _is_partitioned(self, item: KeyValue) -> bool:
+        try:
+            return decode_spec(self._codec, item).partitioned
+        except DecodeError:  # such a record can still be removed
+            return False
+
+    async def _remove_partitioned(self, item: KeyValue, until: float, timeout_s: float | None) -> None:
+        """Mark the record, and wait until the owner has deleted it."""
+        want, same = decode_spec(self._codec, item), [created_at(item.key, item.create_revision)]
+        marked = Put(item.key, encode_spec(self._codec, replace(want, removed=True)))
+        await self._store.txn(same, [marked], timeout_s=timeout_s)
+        try:
+            async with timeout(self._clock, until - self._clock.monotonic()):
+                while (
+                    left := await self._store.get(item.key)
+                ) and left.create_revision == item.create_revision:
+                    await sleep(self._clock, LOOK_S)
+        except (StoreError, TimeoutError):
+            raise SingletonError(
+                f"{want.key!r} was removed, but it may still run. Its name is free when the owner of its partition has stopped it"
+            ) from None
 
     async def _stopped(self, name: bytes) -> None:
         """Wait until a removed singleton has stopped. A new one of that name may have been added since."""
@@ -206,30 +250,38 @@ class Wants:
         key = encode_name(term_of(name))
         while True:
             item = await self._store.get(WANTS + key, timeout_s=timeout_s)
-            if item is None:
+            if item is None or (want := decode_spec(self._codec, item)).removed:
                 raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
-            value = encode_spec(self._codec, change(decode_spec(self._codec, item)))
+            if (want := change(want)).partitioned and want.is_placed:
+                raise SingletonError(
+                    f"{want.key!r} shares its owner with other singletons, so it cannot be placed by itself; nothing was changed. "
+                    f"Its partition {decode_name(singletons_partition(want.kind, key))!r} can be moved"
+                )
+            value = encode_spec(self._codec, want)
             guard = unchanged(WANTS + key, item.mod_revision)
             if (await self._store.txn([guard], [Put(WANTS + key, value)], timeout_s=timeout_s)).succeeded:
                 return
 
     def _key(self, name: object) -> bytes:
         if isinstance(name, PartitionName):
-            raise SingletonError(f"{name!r} is a partition of entities, which can only be moved")
+            raise SingletonError(f"{name!r} is a partition, which can only be moved")
         return encode_name(term_of(name))
 
     async def add_partition(self, name: bytes) -> None:
         """Have a partition run from now on. Messages to its entities wait meanwhile."""
-        part = decode_name(name)
-        assert isinstance(part, PartitionName)
-        value = encode_spec(self._codec, SingletonSpec(part.kind, part.number))
         while name not in self._directory.wants:
             try:
-                await self._store.txn([absent(WANTS + name)], [Put(WANTS + name, value)])
+                await self._add_partition(name, None)
                 return
             except StoreError as error:
-                log.info("cannot start the partition %r yet, will retry: %s", part, error)
+                log.info("cannot start the partition %r yet, will retry: %s", decode_name(name), error)
                 await sleep(self._clock, RETRY_S)
+
+    async def _add_partition(self, name: bytes, timeout_s: float | None) -> None:
+        part = decode_name(name)
+        assert isinstance(part, PartitionName)
+        put = Put(WANTS + name, encode_spec(self._codec, SingletonSpec(part.kind, part.number)))
+        await self._store.txn([absent(WANTS + name)], [put], timeout_s=timeout_s)
 
     def names(self, name: str, kind: type | str) -> bool:
         """Whether a class is, or was, exported under that name. If it is given by a name, only a node that exports it knows others."""

@@ -13,7 +13,7 @@ from quorate.core import Clock, Codec, DecodeError, Pid
 from quorate.registry.backlog import Backlog
 from quorate.registry.records.singleton_records import OwnerRecord, Target
 
-from .keys import ASSIGNMENTS, FAILURES, MEMBERS, OWNERS, WANTS, is_partition
+from .keys import ASSIGNMENTS, FAILURES, MEMBERS, OWNERS, WANTS, is_partition, singletons_partition
 from .members import Member, decode_member
 from .singleton_records import (
     SingletonSpec,
@@ -35,6 +35,10 @@ class DirectoryListener(Protocol):
 
     def want_changed(self, name: bytes) -> None: ...
 
+    def partitioned_changed(self, partition: bytes, name: bytes) -> None:
+        """The record of a singleton in this partition was written."""
+        ...
+
     def place_changed(self, name: bytes) -> None:
         """The assignment of a name has changed, or what is known about the node that it is assigned to, or `rests_until`."""
         ...
@@ -52,7 +56,9 @@ class Directory:
     """The records as this node last saw them."""
 
     def __init__(self, store: Store, codec: Codec, clock: Clock) -> None:
-        self.wants: dict[bytes, SingletonSpec] = {}
+        self.wants: dict[bytes, SingletonSpec] = {}  # all that has an owner of its own
+        self.partitioned: dict[bytes, SingletonSpec] = {}  # the other singletons
+        self.rosters: dict[bytes, dict[bytes, None]] = {}  # their names, by partition
         self.partitions = 0  # those among the wants
         self.places: dict[bytes, tuple[str, int]] = {}  # the node, and the revision of the assignment
         self.owners: dict[bytes, OwnerRecord] = {}
@@ -125,8 +131,15 @@ class Directory:
             self._next_as_of = now - self._store.age_s()
 
     def is_wanted(self, name: bytes) -> bool:
-        """Whether there is a singleton with that name, even if its record cannot be decoded here."""
-        return name in self.wants or self._store.peek(WANTS + name).value is not None
+        """Whether this name needs an owner, even if its record cannot be decoded here."""
+        return name in self.wants or (
+            name not in self.partitioned and self._store.peek(WANTS + name).value is not None
+        )
+
+    def spec(self, name: bytes) -> SingletonSpec | None:
+        """The spec of a singleton or a partition, unless it is removed."""
+        want = self.wants.get(name) or self.partitioned.get(name)
+        return None if want is None or want.removed else want
 
     def place(self, name: bytes) -> tuple[Target | None, int]:
         """Where a singleton is assigned, with the host there if that node is alive and may run it; and since which revision."""
@@ -203,8 +216,13 @@ class Directory:
 
     def _want(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(WANTS) :]
-        before = self.wants.get(name)
-        _set(self.wants, name, self._read(decode_spec, item))
+        before, want = self.wants.get(name), self._read(decode_spec, item)
+        partitioned = want if want is not None and want.partitioned else None
+        if partitioned is not None or name in self.partitioned:
+            self._partitioned(name, partitioned)
+            if before is None and want is partitioned:
+                return
+        _set(self.wants, name, None if partitioned else want)
         if is_partition(name):
             self.partitions += (name in self.wants) - (before is not None)
         if self._listener is not None:
@@ -212,6 +230,16 @@ class Directory:
             other_nodes = before is not None and before.where != self.wants.get(name, before).where
             if other_nodes or name in self.failures:
                 self._listener.place_changed(name)
+
+    def _partitioned(self, name: bytes, want: SingletonSpec | None) -> None:
+        if (before := self.partitioned.pop(name, None)) is not None:
+            del self.rosters[singletons_partition(before.kind, name)][name]
+        if want is not None:
+            partition = singletons_partition(want.kind, name)
+            self.partitioned[name] = want
+            self.rosters.setdefault(partition, {})[name] = None
+            if self._listener is not None:
+                self._listener.partitioned_changed(partition, name)
 
     def _place(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(ASSIGNMENTS) :]

@@ -15,7 +15,7 @@
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
-Entities live in partitions, which are owned as singletons are (`PartitionName`).
+Entities and partitioned singletons live in partitions, which are owned as singletons are (`PartitionName`).
 
 Text is stored as it is, so that names can be listed by prefix. All other names are encoded by `canonical`,
 which keeps types apart and gives equal values equal bytes. The store's limit on keys determines the longest
@@ -52,7 +52,10 @@ _CODEC = Codec()
 
 @dataclass(frozen=True, slots=True)
 class PartitionName:
-    """The name of a partition: the entities of the class exported as `kind` whose keys are hashed to this number."""
+    """The name of a partition: the entities of the class exported as `kind` whose keys are hashed to this number.
+
+    Those from `PARTITIONS` on hold the singletons of that class.
+    """
 
     kind: str
     number: int
@@ -64,6 +67,16 @@ class PartitionName:
 def partition_of(kind: str, key: bytes) -> PartitionName:
     """The partition of the entity with this encoded name."""
     return PartitionName(kind, hash64(key) % PARTITIONS)
+
+
+def singletons_partition(kind: str, name: bytes) -> bytes:
+    """The encoded name of the partition of a singleton."""
+    return encode_name(PartitionName(kind, PARTITIONS + hash64(name) % PARTITIONS))
+
+
+def holds_singletons(partition: bytes) -> bool:
+    """Whether the partition with this encoded name has singletons, not entities."""
+    return int(partition[1:5]) >= PARTITIONS
 
 
 def is_partition(name: bytes) -> bool:

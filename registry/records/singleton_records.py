@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
 
-from .keys import CHECKPOINTS, HISTORIES, decode_name, is_partition
+from .keys import CHECKPOINTS, HISTORIES, decode_name, is_partition, singletons_partition
 from .members import ANYWHERE, Where
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
@@ -22,6 +22,8 @@ WHOLE_BYTES = (
     64 * 1024 * 1024
 )  # the same for a node of an earlier version, which gets the state as one message
 MISSING_LIMIT = 16  # states of earlier owners that the store lists for each singleton
+PATIENT_TRIES = 5  # calls wait for a singleton that has failed to start fewer times than this
+STEADY_S = 10.0  # a process that ran for this long had started well: the next failure counts as the first
 LONGEST_REST_S = 600.0  # between two tries to start a singleton that has failed
 
 
@@ -66,7 +68,8 @@ class Target:
 class SingletonSpec:
     """A singleton that should run, unless it is paused: the exported name of its class, its name, and the node it is pinned to.
 
-    It runs on the nodes of `where`, away from other singletons with the same `apart`.
+    It runs on the nodes of `where`, away from other singletons with the same `apart`. If it is `partitioned`, it runs wherever its
+    partition does, and the record stays while it is being `removed`.
     """
 
     kind: str
@@ -76,6 +79,17 @@ class SingletonSpec:
     paused: bool = False
     where: Where = ANYWHERE
     apart: str | None = None
+    partitioned: bool = False
+    removed: bool = False
+
+    @property
+    def is_placed(self) -> bool:
+        """Whether it says where the singleton should run."""
+        return self.pin is not None or self.apart is not None or self.where != ANYWHERE
+
+    def partition(self, name: bytes) -> bytes | None:
+        """The encoded name of its partition, if it has one. `name` is its own."""
+        return singletons_partition(self.kind, name) if self.partitioned else None
 
 
 @record(frozen=True, slots=True)
@@ -167,6 +181,8 @@ class StartFailure:
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
+    if want.partitioned:  # an earlier version cannot decode this, so it does not start a second instance
+        return codec.encode([want.kind, want.key, True, want.paused, want.removed])
     fields: list[object] = [want.kind, want.key, want.pin, want.paused]
     if want.where != ANYWHERE or want.apart is not None:
         fields += [want.apart, list(want.where.roles), list(want.where.zones), dict(want.where.tags)]
@@ -176,6 +192,10 @@ def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
 def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
     """Raises `DecodeError`."""
     match codec.decode(item.value):
+        case [str(kind), key, True, bool(paused), bool(removed), *_]:
+            return SingletonSpec(
+                kind, key, None, item.mod_revision, paused, partitioned=True, removed=removed
+            )
         case [str(kind), key, (str() | None) as pin, *more]:
             want = SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
             match more[1:]:

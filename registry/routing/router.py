@@ -39,9 +39,9 @@ from quorate.core import (
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import DoesNotStart
 from quorate.registry.records.directory import Directory
-from quorate.registry.records.keys import PartitionName, decode_name, is_partition
+from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from quorate.registry.records.members import Member
-from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
 
 from .delivery_machine import CONFIRMED, Bounce, Envelope, Flush, Flushed, Lost
 from .lost_links import LostLinks
@@ -51,7 +51,6 @@ from .transport import SingletonTransport
 
 log = logging.getLogger("quorate.registry")
 
-PATIENT_TRIES = 5  # calls wait for a singleton that has failed to start fewer times than this
 UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or a link
 AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover, thousands may be unsettled
 CLOSED_AT_ONCE = 100  # proxies stopped in one turn of the loop
@@ -124,7 +123,7 @@ class SingletonRef(Ref[S_co]):
 
 
 class EntityRef(SingletonRef[S_co]):
-    """A reference to an entity: that of its partition (`name`), and the entity's encoded key."""
+    """A reference to an entity or a partitioned singleton: that of its partition (`name`), and the entity's encoded key."""
 
     __slots__ = ("key",)
 
@@ -160,7 +159,7 @@ class EntityRef(SingletonRef[S_co]):
         return hash((self.pid, self.key))
 
     def __repr__(self) -> str:
-        return f"Ref(entity {decode_name(self.key)!r} in {decode_name(self.name)!r})"
+        return f"Ref({'singleton' if holds_singletons(self.name) else 'entity'} {decode_name(self.key)!r} in {decode_name(self.name)!r})"
 
 
 class PendingMessage:
@@ -189,6 +188,10 @@ class EntityTarget:
     def __str__(self) -> str:
         part = self._proxy.term
         assert isinstance(part, PartitionName)
+        if holds_singletons(self._proxy.name):
+            want = self._proxy.router.directory.partitioned.get(self._key)
+            why = ", which is paused," if want is not None and want.paused else self._proxy.why_not()
+            return f"the singleton {decode_name(self._key)!r}{why}"
         return f"the entity {decode_name(self._key)!r} ({part.kind}){self._proxy.why_not()}"
 
 

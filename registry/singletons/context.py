@@ -27,7 +27,9 @@ from quorate.registry.states.port import StateStore
 log = logging.getLogger("quorate.registry")
 
 REPORT_S = 0.1  # short, so that the times in the logs of several nodes can be compared
-REMINDERS_AT_ONCE = 25  # delivered in one turn of the loop, because each may start an entity
+STARTS_AT_ONCE = (
+    25  # in one turn of the loop: of singletons in partitions, or of reminders, which may start entities
+)
 SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
 
 
@@ -75,7 +77,9 @@ class HostContext:
         self.ref = ref
         self.entity_ref = entity_ref
         self.entity_backlog = Backlog(self.clock)  # of entities to stop
-        self.partitions: dict[type, set[object]] = {}  # that run here, by the class of their entities
+        self.partitions: dict[
+            tuple[type, type], set[object]
+        ] = {}  # that run here, by the class of their entities and their own
         self.pacer = Pacer(node, self.entity_backlog)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that do not have them on disk yet."""
@@ -85,7 +89,7 @@ class HostContext:
         """Names of singletons that have moved away from here."""
         self.groups = TxnGroups(store, self.clock, transport.task)
         self.stores = Stores(store, self.groups, self.clock, transport.task, states)
-        self.reminder_backlog = Backlog(self.clock, REMINDERS_AT_ONCE)
+        self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         node.exports.export(Versioned, "quorate.Versioned")
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._reports: dict[str, dict[bytes, None]] = {}  # names, by the log line that will list them

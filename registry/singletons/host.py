@@ -11,7 +11,9 @@ from typing import Any
 from quorate.consensus import Store
 from quorate.core import Pid, ProcessNode, Ref
 from quorate.registry.backlog import Backlog
+from quorate.registry.entities.singleton_partition import SingletonPartition
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.keys import singletons_partition
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.lost_links import LostLinks
@@ -76,6 +78,14 @@ class Host(HostContext):
             for runner in self.runners.values()
         )
 
+    def pid_of(self, name: bytes) -> Pid | None:
+        """The process of a singleton, if it runs here."""
+        if (want := self.directory.partitioned.get(name)) is not None:
+            partition = self._singleton_partition(singletons_partition(want.kind, name))
+            return partition.pid_of(name) if partition is not None else None
+        runner = self.runners.get(name)
+        return runner.instance.pid if runner is not None and runner.instance is not None else None
+
     def parked(self) -> int:
         """The number of states that ended ownerships have left here."""
         running = sum(self.is_ending(state.name, state.fence) for state in self.parking.interim())
@@ -114,6 +124,16 @@ class Host(HostContext):
             runner.want_changed()
         if not self.directory.is_wanted(name):
             self.offers.changed(name)
+
+    def partitioned_changed(self, partition: bytes, name: bytes) -> None:
+        if (running := self._singleton_partition(partition)) is not None:
+            running.settle(name)
+
+    def _singleton_partition(self, name: bytes) -> SingletonPartition | None:
+        """The partition of singletons with this name, if it runs here."""
+        runner = self.runners.get(name)
+        server = runner.instance.server if runner is not None and runner.instance is not None else None
+        return server if isinstance(server, SingletonPartition) else None
 
     def place_changed(self, name: bytes) -> None:
         runner = self.runners.get(name)

@@ -136,6 +136,9 @@ class Instance(HeldProcess):
         for fence in fences:
             self.reconciling.pop(fence, None)
 
+    def mark_used(self) -> None:
+        self.began = None
+
     def check_use(self) -> None:
         """Clear `began` if the singleton has acted by itself since it started: with a timer, a task or a child."""
         control = self.control

@@ -23,12 +23,11 @@ Every method takes the time in seconds and returns the effects to perform, in or
 from enum import Enum
 
 from quorate.core import Pid, record
-from quorate.registry.records.singleton_records import Owner, OwnerRecord, Target
+from quorate.registry.records.singleton_records import STEADY_S, Owner, OwnerRecord, Target
 
 FIRST_DELAY_S = 0.1
 MAX_DELAY_S = 5.0
 LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was too large
-STEADY_S = 10.0  # a process that ran for this long had started well: the next failure counts as the first
 
 
 @record(frozen=True, slots=True)

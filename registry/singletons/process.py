@@ -15,18 +15,19 @@ from quorate.core import (
     safe_repr,
     start_held,
 )
+from quorate.registry.entities.activation import Surroundings
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import begin
-from quorate.registry.entities.surroundings import Surroundings
+from quorate.registry.entities.singleton_partition import SingletonPartition
 from quorate.registry.errors import ClaimLost, NotASingleton
-from quorate.registry.records.keys import PartitionName
-from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.records.keys import PartitionName, holds_singletons
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, STEADY_S
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import ENTITY, MESSAGE, Call, unpack_content
 
 from .earlier_states import first_state
 from .instance import Instance, held_by
-from .ownership_machine import STEADY_S, Phase
+from .ownership_machine import Phase
 from .runner_base import Handled, RunnerBase
 
 log = logging.getLogger("quorate.registry")
@@ -71,7 +72,9 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
             f"the class of the singleton {runner.term!r} is not exported on {host.node.name}: {known}"
         )
     gate, lasts_s = runner.gate(instance), partial(host.store.session.lasts_s, instance.own.session)
-    runs = Partition if isinstance(runner.term, PartitionName) else kind
+    runs = kind
+    if isinstance(runner.term, PartitionName):
+        runs = SingletonPartition if holds_singletons(runner.name) else Partition
     factory = host.node.exports.factory_of(runs)
     server, control = contextvars.Context().run(start_held, host.node.kernel, runs, gate, lasts_s, factory)
     instance.server, instance.control = server, control
@@ -89,7 +92,7 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
                 lasts_s,
                 runner.patience_s,
                 host.config.park_s,
-                host.partitions.setdefault(kind, set()),
+                host.partitions.setdefault((kind, runs), set()),
                 host.entity_backlog,
                 host.pacer,
                 host.transport.task,
@@ -99,6 +102,10 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
                 runner.may_lack,
                 runner.states(instance.fence),
                 runner.reminders(instance.fence),
+                host.starts,
+                lambda: host.directory.rosters.get(runner.name, ()),
+                instance.mark_used,
+                host.report,
             )
         )
     elif host.stores.has_reminders(runner.name):
@@ -111,8 +118,8 @@ def _spawn(runner: RunnerBase, instance: Instance) -> None:
 def deliver(runner: RunnerBase, instance: Instance, number: int, envelope: Envelope) -> None:
     """Put a message into the mailbox of the process."""
     assert instance.pid is not None
-    instance.began = None
-    reply = Handled(runner, number)
+    instance.mark_used()
+    reply = Handled(runner, number, envelope.message.call)
     try:
         content = unpack_content(runner.host.codec, envelope.message.body)
     except DecodeError as error:

@@ -17,7 +17,7 @@ from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.reminders import Due, Reminders
 from quorate.registry.entities.schedule import job_id
 from quorate.registry.entities.singleton import Parked
-from quorate.registry.errors import ClaimLost
+from quorate.registry.errors import ClaimLost, Removed
 from quorate.registry.records.keys import PartitionName, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_checkpoint
@@ -274,7 +274,7 @@ class RunnerBase:
         instance, host = self._acting(fence), self.host
         if instance.reminders is None:
             deliver = partial(self._remind, instance)
-            instance.reminders = Reminders(self.states(fence), host.clock, host.reminder_backlog, deliver)
+            instance.reminders = Reminders(self.states(fence), host.clock, host.starts, deliver)
             if host.stores.has_reminders(self.name):
                 instance.reminders.load()
         return instance.reminders
@@ -361,17 +361,18 @@ class RunnerBase:
 class Handled:
     """Sends the process's reply to one message to the router that the message came from, if a caller waits."""
 
-    __slots__ = ("number", "runner")
+    __slots__ = ("is_call", "number", "runner")
 
-    def __init__(self, runner: RunnerBase, number: int) -> None:
+    def __init__(self, runner: RunnerBase, number: int, is_call: bool) -> None:
         self.runner = runner
         self.number = number
+        self.is_call = is_call
 
     def reply(self, value: object) -> None:
         self.runner.host.transport.submit(self.runner.handled, self.number, value, None)
 
     def fail(self, error: Exception) -> None:
-        if not isinstance(error, NoProcess):
+        if not isinstance(error, NoProcess) or isinstance(error, Removed):
             self.runner.host.transport.submit(self.runner.handled, self.number, None, error)
         elif self.runner.instance is not None:  # the process exited before it handled this message
             self.runner.instance.dropped.append(self.number)

@@ -14,8 +14,10 @@ This shell connects the parts: `directory` (what the store says), `controller` (
 import asyncio
 import logging
 from bisect import bisect_right
+from collections.abc import Iterable
 from dataclasses import replace
 from heapq import nsmallest
+from itertools import chain
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -51,7 +53,7 @@ from quorate.registry.records.members import (
 )
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
-from quorate.registry.records.statuses import DrainReport, SingletonStatus
+from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.states.port import StateStore
@@ -70,6 +72,7 @@ FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a mi
 PAGE = 250  # singletons that `page` describes: a few milliseconds
 STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
 RETRY_S = 0.2
+MANY = 10_000  # singletons with an owner each, of which the log warns
 
 
 class Singletons:
@@ -129,6 +132,7 @@ class Singletons:
         self._stood_s = 0.0  # how late the last one was
         self._changed = asyncio.Event()
         self._only_ones: set[type] = set()  # functions with `@only_one` that have been started
+        self._many = MANY
         self._found = 0  # how often `get` had nothing to wait for
 
     # For users
@@ -210,8 +214,8 @@ class Singletons:
         Returns why no node can take the singleton now, or None. Raises as `ensure` does.
         """
         kind = await self._wants.exported(kind)
-        await self._wants.add(encode_name(name), name, kind, {"where": where, "apart": apart}, None)
-        if (want := self._directory.wants.get(encode_name(name))) is not None and want.paused:
+        want = await self._wants.add(encode_name(name), name, kind, {"where": where, "apart": apart}, None)
+        if want.paused:
             return "it is paused"
         if any(member.takes(kind, where) for member in self.members()):
             return None
@@ -222,20 +226,21 @@ class Singletons:
         if not isinstance(name, Name):
             raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
         kind, key = check_singleton(name.kind, self._node.exports), encode_name(name.key)
-        known = self._directory.wants.get(key) if self._directory.current else None
+        known = self._directory.spec(key) if self._directory.current else None
         if (
             known is None
             or not self._wants.names(known.kind, kind)
             or (settings and replace(known, **settings) != known)
         ):
             self._transport.submit(self._record.write)  # its class may have been exported just now
-            await self._wants.add(key, name.key, kind, settings, timeout_s)
+            known = await self._wants.add(key, name.key, kind, settings, timeout_s)
         else:
             # A caller's loop over thousands of names must not block the event loop.
             self._found += 1
             if self._found % FOUND_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return self._router.ref(key)
+        partition = known.partition(key)
+        return self._router.ref(key) if partition is None else self._router.entity(partition, key)
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
@@ -247,12 +252,6 @@ class Singletons:
         name = encode_name(partition_of(self._node.exports.known_as(kind), encoded))
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)
-
-    async def keep(self, kind: type[S], key: object) -> Ref[S]:
-        """Start an entity, and keep it running from now on (`Singleton.keep_running`). Raises what a call to it raises."""
-        ref = self.entity(kind, key)
-        await ref.call(Singleton.keep_running)
-        return ref
 
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
@@ -267,7 +266,7 @@ class Singletons:
 
         Returns when the store has the request, not when the singleton has moved. Raises `SingletonError` if
         there is no such singleton, or if the node is not running, does not export its class, does not meet its
-        conditions or has the weight 0; `NoQuorum`, `OutcomeUnknown`.
+        conditions or has the weight 0, or if the singleton is partitioned; `NoQuorum`, `OutcomeUnknown`.
         """
         await self._wants.pin(name, node, timeout_s)
 
@@ -300,10 +299,10 @@ class Singletons:
 
     def count(self) -> int:
         """The number of singletons that this node knows."""
-        return len(self._directory.wants) - self._directory.partitions
+        return len(self._directory.wants) - self._directory.partitions + len(self._directory.partitioned)
 
     def running(self) -> int:
-        """The number of singletons that run on this node, or are about to."""
+        """The number of singletons that run on this node, or are about to. A partition counts as one."""
         return sum(runner.owned for runner in self._host.runners.values())
 
     def status(self, limit: int | None = None, *, prefix: str = "") -> list[SingletonStatus]:
@@ -315,61 +314,42 @@ class Singletons:
 
     async def page(self, prefix: str = "", after: bytes = b"") -> tuple[list[SingletonStatus], bytes]:
         """Return a part of `status(prefix=prefix)`, and `after` for the next part (b"": there is none). Raises `NoQuorum`."""
-        items, wants = await self._store.range(WANTS + encode_prefix(prefix)), self._directory.wants
+        items = await self._store.range(WANTS + encode_prefix(prefix))
         first = bisect_right(items, WANTS + after, key=attrgetter("key"))
         names = [item.key.removeprefix(WANTS) for item in items[first : first + PAGE]]
-        found = [
-            self._status(name, wants[name]) for name in names if name in wants and not is_partition(name)
-        ]
+        found = self._described(name for name in names if not is_partition(name))
         return found, names[-1] if first + PAGE < len(items) else b""
 
     def partitions(self) -> list[SingletonStatus]:
-        """The partitions that the entities live in, as `status` describes singletons."""
+        """The partitions that entities and partitioned singletons live in, as `status` describes singletons."""
         return self._statuses(None, b"", partitions=True)
 
     def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:
-        wants = self._directory.wants
-        names = [name for name in wants if is_partition(name) is partitions and name.startswith(prefix)]
-        shown = sorted(names) if limit is None else nsmallest(limit, names)
-        return [self._status(name, wants[name]) for name in shown]
+        known = chain(self._directory.wants, () if partitions else self._directory.partitioned)
+        names = [name for name in known if is_partition(name) is partitions and name.startswith(prefix)]
+        return self._described(sorted(names) if limit is None else nsmallest(limit, names))
+
+    def _described(self, names: Iterable[bytes]) -> list[SingletonStatus]:
+        return [self._status(name, want) for name in names if (want := self._directory.spec(name))]
 
     def status_of(self, name: object) -> SingletonStatus | None:
         """The status of a singleton, as this node last knew it, or None if there is none with that name."""
-        key = encode_name(term_of(name))
-        want = self._directory.wants.get(key)
-        return None if want is None else self._status(key, want)
+        return next(iter(self._described([encode_name(term_of(name))])), None)
 
     def pid_of(self, name: object) -> Pid | None:
         """The process of a singleton, or None if it does not run on this node."""
-        runner = self._host.runners.get(encode_name(term_of(name)))
-        return runner.instance.pid if runner is not None and runner.instance is not None else None
+        return self._host.pid_of(encode_name(term_of(name)))
 
     def _status(self, name: bytes, want: SingletonSpec) -> SingletonStatus:
-        directory = self._directory
-        own, runner = directory.owners.get(name), self._host.runners.get(name)
-        failure = directory.failures.get(name)
-        error = failure.error if failure is not None else directory.why_nowhere(name)
+        """The status according to the store, and to the runner on this node."""
+        status = status_of(self._directory, name, want)
         if not self._wants.is_exported(want.kind):
-            error = f"no node exports {want.kind}"
-        assigned = directory.places.get(name, (None, 0))[0]
-        cannot_move = runner.cannot_move if runner is not None and assigned != self._node.name else None
-        member = directory.members.get(own.node) if own is not None else None
-        if member is not None and member.node == assigned and not want.where.admits(member.labels):
-            cannot_move = f"its node does not meet {want.where}, but no other node has taken it yet"
-        return SingletonStatus(
-            name=decode_name(name),
-            kind=want.kind,
-            pin=want.pin,
-            assigned=assigned,
-            owner=own.node if own is not None else None,
-            fence=own.fence if own is not None else 0,
-            phase=runner.machine.phase.value if runner is not None else "idle",
-            error=error,
-            failed_starts=failure.tries if failure is not None else 0,
-            cannot_move=cannot_move,
-            paused=want.paused,
-            failed=directory.has_failed(name),
-        )
+            status = replace(status, error=f"no node exports {want.kind}")
+        runner = self._host.runners.get(want.partition(name) or name)
+        if runner is None or (want.partitioned and want.paused):
+            return status
+        stays = runner.cannot_move if status.assigned != self._node.name else None
+        return replace(status, phase=runner.machine.phase.value, cannot_move=status.cannot_move or stays)
 
     def members(self) -> list[Member]:
         """The nodes with a live session, as this node last knew."""
@@ -479,6 +459,9 @@ class Singletons:
         self._transport.submit(self._router.want_changed, name)
         self._controller.changed(name)
 
+    def partitioned_changed(self, partition: bytes, name: bytes) -> None:
+        self._transport.submit(self._host.partitioned_changed, partition, name)
+
     def place_changed(self, name: bytes) -> None:
         self._transport.submit(self._host.place_changed, name)
         self._controller.changed(name)
@@ -528,6 +511,16 @@ class Singletons:
             why,
         )
 
+    def _warn_of_many(self) -> None:
+        count = len(self._directory.wants) - self._directory.partitions
+        if count >= self._many:
+            self._many = 4 * count
+            log.warning(
+                "%d singletons have an owner each, so a failover may take several seconds longer. Set `partitioned = True` in "
+                "classes that have thousands",
+                count,
+            )
+
     def _ownership_changed(self) -> None:
         self._changed.set()
 
@@ -541,6 +534,7 @@ class Singletons:
         self._transport.submit(self._record.write)
         self._controller.tick()
         self._start_only_ones()
+        self._warn_of_many()
         self._changed.set()
 
     # Internal

@@ -89,7 +89,6 @@ class Counting(Jobs):
 
     async def take_over(self, state: None) -> None:
         self.starts.append(self.state.get("count", 0))
-        await self.keep_running()
 
     async def run(self) -> None:
         while True:

@@ -1,4 +1,4 @@
-"""Reminders survive their node, and so does the wish to keep an entity running."""
+"""Reminders survive their node."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -256,27 +256,5 @@ def test_invalid_reminders_are_refused() -> None:
                 with pytest.raises(Exception, match=text):
                     await ref.call(Alarm.set, *args, **when)
             assert (await ref.call(Alarm.pending), Alarm.starts) == ([], ["x"])
-
-    simulate(main)
-
-
-def test_an_entity_that_is_kept_runs_without_messages_until_it_is_let_go() -> None:
-    async def main() -> None:
-        async with cluster(Alarm) as sim:
-            ref = (await sim.node("n1").singletons.keep(Alarm, "x")).within(30)
-            await sim.run_for(10)
-            assert len(Alarm.starts) == 1
-            await kill_owner(sim)
-            await move(sim)
-            Alarm.failures.append(None)
-            ref.cast(Alarm.ring)
-            await sim.run_for(10)
-            assert len(Alarm.starts) == 4
-            running = len(sim.node(owner(sim)).processes())
-            await ref.call(Alarm.keep_running, False)
-            await sim.run_for(10)
-            assert len(sim.node(owner(sim)).processes()) == running - 1
-            await kill_owner(sim)
-            assert len(Alarm.starts) == 4
 
     simulate(main)

@@ -1,0 +1,70 @@
+"""The partitioned workload: that of the jobs, with ledgers that share their owners, and are sometimes paused."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import ClassVar
+
+from quorate.core import Ref, sleep
+from quorate.jepsen_like.simulation import Stream
+from quorate.node import Node
+from quorate.registry import Name, SingletonError
+
+from .base import Outcome, PlannedOp, RunContext
+from .entities import KEYS
+from .jobs import JobLedger, JobsWorkload
+from .singletons import Ledger
+
+PAUSE_S = 0.5
+
+
+class PartitionedLedger(JobLedger):
+    """A ledger in a partition."""
+
+    partitioned = True
+
+
+class PartitionedWorkload(JobsWorkload):
+    """The workload that the module docstring describes."""
+
+    name = "partitioned"
+    doc = "as jobs, but with singletons that share partitions, and are paused and resumed"
+    ledger: ClassVar[type[Ledger]] = PartitionedLedger
+    keys: ClassVar[tuple[str, ...]] = KEYS
+    _settling = False
+
+    def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
+        return tuple(
+            replace(op, f="pause", value=None) if stream.chance(0.01) else op
+            for op in super().plan(stream, nodes, time_s, rate)
+        )
+
+    async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
+        if op.f != "pause":
+            return await super().act(context, node, process, op)
+        singletons = context.sim.node(node).singletons
+
+        async def pause() -> Outcome:
+            try:
+                await singletons.pause(op.key)
+            except SingletonError as error:  # the singleton does not exist yet
+                return "fail", {"error": type(error).__name__}
+            await sleep(context.sim.clock, PAUSE_S)
+            await singletons.resume(op.key)
+            return "ok", None
+
+        return await context.operation(process, "pause", op.key, None, pause)
+
+    async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
+        """After the heal, this also resumes a ledger whose `resume` has failed."""
+        ref = await node.singleton(Name(self._ledger, key), timeout_s=timeout_s)
+        if self._settling and (status := node.singletons.status_of(key)) is not None and status.paused:
+            await node.singletons.resume(key, timeout_s=timeout_s)
+        return ref
+
+    def owned_as(self, node: Node, key: str) -> object:
+        status = node.singletons.status_of(key)
+        return key if status is None else status.partition
+
+    async def settle(self, context: RunContext) -> None:
+        self._settling = True
+        await super().settle(context)
