@@ -508,7 +508,7 @@ class Partition(Singleton[Left]):
             handed = await self._state_of(entity, limit_s)
             if entity.begun:
                 data = self._encoded(entity, handed)
-                if not self.checkpoints.has(entity.saved, data) and not await self._is_saved(
+                if self._is_unsaved(entity, data) and not await self._is_saved(
                     entity, data, limit_s * SHORT_PART
                 ):
                     self._leave_state(entity, data)
@@ -517,6 +517,9 @@ class Partition(Singleton[Left]):
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
             self._lost(entity, error)
         self._end(entity)
+
+    def _is_unsaved(self, entity: Activation, data: bytes | None) -> bool:
+        return not self.checkpoints.has(entity.saved, data)
 
     async def _is_saved(self, entity: Activation, data: bytes | None, limit_s: float) -> bool:
         """Save a state, within a time limit. Returns False if that did not succeed. Raises `TooLarge`."""

@@ -8,6 +8,7 @@ owner completes the removal if this one dies, and the name is free only when not
 """
 
 import logging
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -33,27 +34,36 @@ from quorate.registry.routing.route_machine import HELD_LIMIT
 
 from .activation import Activation, Passed
 from .durable import Durable
-from .partition import RETIRED, RETRY_S, SOON_S, Left, Partition
+from .partition import RETIRED, RETRY_S, SAVED, SOON_S, Left, Partition
 from .schedule import job_id
 from .singleton import Parked
+from .versions import Versioned
 
 log = logging.getLogger("quorate.registry")
 
-FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a singleton is started again
+FIRST_DELAY_S = 0.1  # before a singleton is started again; it doubles each time ...
+CRASHED_DELAY_S, FAILED_DELAY_S = 5.0, 30.0  # ... up to these, after a crash and after a failure to start
+SHORT_JOB_S = 1.0
 
 
 @dataclass(slots=True)
 class Failing:
-    """A singleton that has failed to start `tries` times in a row, with the spec of `revision`."""
+    """A singleton that has ended `exits` times in a row soon after its start, with the spec of `revision`.
+
+    The last `tries` were failures to start.
+    """
 
     revision: int
+    exits: int = 0
     tries: int = 0
     error: str = ""
-    timer: Timer | None = None  # until the next try
+    timer: Timer | None = None  # until the next start
 
     @property
     def delay_s(self) -> float:
-        return min(MAX_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.tries - 1, 16))
+        return min(
+            FAILED_DELAY_S if self.tries else CRASHED_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.exits - 1, 16)
+        )
 
 
 class PartitionedSingleton(Activation):
@@ -105,9 +115,8 @@ class PartitionedSingleton(Activation):
     def is_unused(self) -> bool:
         """Whether it has handled no message, and has started nothing."""
         control = self.control
-        return self.rests() and not (
-            control is None or control.used or (control.dependents is not None and control.dependents.used)
-        )
+        assert control is not None and control.dependents is not None
+        return self.begun and not control.used and not control.dependents.used
 
 
 class SingletonPartition(Partition):
@@ -147,14 +156,16 @@ class SingletonPartition(Partition):
 
     def settle(self, key: bytes) -> None:
         """Start, stop or delete a singleton, as its record says, and deal with the messages that wait for it."""
-        if not self._open or self._over or not self.around.gate():
+        if self._over or not self.around.gate():
+            return
+        if not self._open and not any(self._is_awaited(one.chain) for one in self._waiting.get(key, ())):
             return
         if key in self._busy or key in self._yielding or key in self._adopting:
             return
         want, running = self.spec(key), self._active.get(key)
         if want is None:
             if key in self._waiting:
-                self._meanwhile(key, self._refuse_unknown(key))
+                self._meanwhile(key, self._refuse_unknown(key, set(self._waiting[key])))
         elif running is not None:
             if (want.paused or want.removed) and running.stopping is None:
                 running.stopping = self.around.task(self._stop(running, removed=want.removed))
@@ -198,9 +209,8 @@ class SingletonPartition(Partition):
             )
         self.settle(key)
 
-    async def _refuse_unknown(self, key: bytes) -> None:
+    async def _refuse_unknown(self, key: bytes, early: set[Passed]) -> None:
         """Messages have arrived for a name that is unknown here. Refuse them, unless this node's copy was only behind."""
-        early = set(self._waiting[key])
         await self.around.store.get(WANTS + key)
         if self.spec(key) is None:
             waiting = self._waiting.pop(key, [])
@@ -232,39 +242,56 @@ class SingletonPartition(Partition):
         item = self.around.store.peek(WANTS + key).value
         assert isinstance(singleton, PartitionedSingleton) and item is not None
         singleton.partition, singleton.created, singleton.failed = self, item.create_revision, False
-        singleton.unbegun = sorted(self._waiting.pop(key, []), key=lambda message: message.number)
+        for message in sorted(self._waiting.pop(key, []), key=lambda message: message.number):
+            super()._take(message)
         self._start(singleton)
 
     def _has_begun(self, entity: Activation) -> None:
         super()._has_begun(entity)
-        if entity.key in self._failing or self.around.store.peek(FAILURES + entity.key).value is not None:
-            delay_s = STEADY_S if self.around.kind._quorate_runs else 0.0  # `run` may fail again
-            self.around.clock.call_later(delay_s, self._started_well, entity)
+        if not self.around.kind._quorate_runs:  # `run` may fail again
+            self._started_well(entity.key)
+        if entity.key in self._failing or self._has_record(entity.key):
+            self.around.clock.call_later(STEADY_S, self._is_steady, entity)
 
-    def _started_well(self, entity: Activation) -> None:
+    def _has_record(self, key: bytes) -> bool:
+        return self.around.store.peek(FAILURES + key).value is not None
+
+    def _started_well(self, key: bytes) -> None:
+        if (failing := self._failing.get(key)) is not None:
+            failing.tries, failing.error = 0, ""
+        if self._has_record(key):
+            self._record(Delete(FAILURES + key))
+
+    def _is_steady(self, entity: Activation) -> None:
         if self._active.get(entity.key) is entity:
             self._forget_failures(entity.key)
-            self._record(Delete(FAILURES + entity.key))
+            self._started_well(entity.key)
 
     def _not_started(self, entity: Activation, error: object) -> None:
+        self._exited(entity, error)
+
+    def _exited(self, entity: Activation, error: object = None) -> None:
+        """A singleton has crashed, or has failed to start with `error`. It is started again after a delay."""
         assert isinstance(entity, PartitionedSingleton)
-        key, want = entity.key, self.spec(entity.key)
+        around, key, want = self.around, entity.key, self.spec(entity.key)
         if unbegun := entity.take_unbegun():
             self._waiting.setdefault(key, []).extend(unbegun)
         if not entity.failed and not entity.retired and want is not None and not want.removed:
-            entity.failed = True
-            self._count_failure(key, want, error)
+            entity.failed, failing = True, self._failing.setdefault(key, Failing(want.revision))
+            failing.exits += 1
+            if error is not None:
+                self._report(key, failing, error)
+            failing.timer = around.clock.call_later(failing.delay_s, self._try_again, key, failing)
         self.settle(key)
 
-    def _count_failure(self, key: bytes, want: SingletonSpec, error: object) -> None:
-        around, failing = self.around, self._failing.setdefault(key, Failing(want.revision))
-        text, before = safe_repr(error), failing.error
+    def _report(self, key: bytes, failing: Failing, error: object) -> None:
+        """Record a failure to start, and log it if it is new."""
+        around, text, before = self.around, safe_repr(error), failing.error
         failing.tries, failing.error = failing.tries + 1, text
-        failing.timer = around.clock.call_later(failing.delay_s, self._try_again, key, failing)
         if text != before:
             trace = error if isinstance(error, Exception) else None
             log.error("%s did not start: %s (it will be retried)", around.describe(key), text, exc_info=trace)
-        record = StartFailure(around.node.name, text, failing.tries, failing.delay_s, want.revision)
+        record = StartFailure(around.node.name, text, failing.tries, failing.delay_s, failing.revision)
         self._record(Put(FAILURES + key, encode_failure(around.codec, record), around.session))
 
     def _try_again(self, key: bytes, failing: Failing) -> None:
@@ -305,20 +332,26 @@ class SingletonPartition(Partition):
     async def _stop(self, entity: Activation, *, removed: bool) -> None:
         """Stop a singleton that is paused or removed, after its jobs and the message in progress."""
         with suppress(CalleeExited):
-            await entity.hold(self.around.clock, self.around.patience_s, self.around.gate, stops=True)
-            if removed:
-                self._end(entity, RETIRED)
+            if entity.begun:
+                await entity.hold(self.around.clock, self.around.patience_s, self.around.gate, stops=True)
+            if removed or not entity.begun:
+                self._end(entity, RETIRED if removed else SAVED)
             else:
                 await self._leave(entity, self.around.patience_s())
 
+    def _is_unsaved(self, entity: Activation, data: bytes | None) -> bool:
+        """The state of an unused singleton must not replace one that an earlier owner may have left."""
+        assert isinstance(entity, PartitionedSingleton)
+        yields = entity.is_unused() and not entity.saved.in_doubt and self.around.may_lack()
+        return not yields and super()._is_unsaved(entity, data)
+
     def _gone(self, entity: Activation, reason: object) -> None:
-        failure = entity.server._quorate_failure if entity.server is not None else None
-        if failure is not None and not entity.ending and self._active.get(entity.key) is entity:
-            self._not_started(entity, failure)
+        if entity.begun and not entity.ending and self._active.get(entity.key) is entity:
+            self._exited(entity, entity.server._quorate_failure if entity.server is not None else None)
+        elif unbegun := entity.take_unbegun():
+            self._waiting.setdefault(entity.key, []).extend(unbegun)
         super()._gone(entity, reason)
-        self.around.clock.call_later(
-            0.0 if entity.ending else FIRST_DELAY_S, self.around.starts.add, self.settle, [entity.key]
-        )
+        self.around.starts.add(self.settle, [entity.key])
 
     async def _delete(self, key: bytes, want: SingletonSpec) -> None:
         """Delete all that a removed singleton has stored."""
@@ -348,7 +381,9 @@ class SingletonPartition(Partition):
         unused = [
             singleton
             for key in parked.state
-            if isinstance(singleton := self._active.get(key), PartitionedSingleton) and singleton.is_unused()
+            if isinstance(singleton := self._active.get(key), PartitionedSingleton)
+            and singleton.rests()
+            and singleton.is_unused()
         ]
         self._yielding = {singleton.key for singleton in unused}
         try:
@@ -360,15 +395,36 @@ class SingletonPartition(Partition):
             self._yielding = set()
             self._take_unbegun()
 
+    async def _quorate_hand_over(self) -> object:
+        """The version of the class moves with the partition, so that a node with an older class can refuse the move."""
+        left, version = await self.hand_over(), self.around.kind.state_version
+        return Versioned(left, version) if version else left
+
     async def _until_at_rest(self, limit_s: float) -> None:
         """Wait for the jobs first. Messages are passed on meanwhile, because a job may call its own singleton."""
-        began = self.around.clock.monotonic()
+        clock, until = self.around.clock, self.around.clock.monotonic() + limit_s
         self._open = self.around.gate()
         try:
-            await self._until(self._hold_jobs, limit_s)
+            while self.around.gate() and (left_s := until - clock.monotonic()) > 0:
+                await self._let_jobs_end(left_s)
+                if self._hold_jobs():
+                    break
+                until = min(until, clock.monotonic() + self.around.patience_s())
         finally:
             self._open = False
-        await super()._until_at_rest(limit_s - (self.around.clock.monotonic() - began))
+        for singleton in list(self._active.values()):
+            if not singleton.begun:  # it has nothing to hand over, and may hang
+                self._end(singleton)
+        await super()._until_at_rest(until - clock.monotonic())
+
+    async def _let_jobs_end(self, limit_s: float) -> None:
+        """Wait for the jobs that run. If some take long, the other singletons go on with theirs meanwhile."""
+        await self._until(self._hold_jobs, min(SHORT_JOB_S, limit_s))
+        if slow := [singleton for singleton in self._active.values() if singleton.runs_jobs]:
+            for singleton in self._active.values():
+                if singleton.begun and singleton.stopping is None and not singleton.runs_jobs:
+                    singleton.go_on()
+            await self._until(lambda: not any(one.runs_jobs for one in slow), limit_s - SHORT_JOB_S)
 
     def _hold_jobs(self) -> bool:
         """Let no further job begin. Returns whether none runs."""
@@ -390,4 +446,5 @@ class SingletonPartition(Partition):
         await super().ended()
 
 
+SingletonPartition.state_version = sys.maxsize  # it starts with any: each singleton checks its own state
 SingletonPartition._quorate_set_methods({RECONCILE: Partition._quorate_methods[RECONCILE]})

@@ -15,7 +15,7 @@ from operator import attrgetter
 
 from quorate.consensus import KeyValue, Store
 from quorate.core import Codec, DecodeError, Pid
-from quorate.registry.records.keys import NAMES, OWNERS, WANTS, decode_name, encode_prefix
+from quorate.registry.records.keys import NAMES, OWNERS, WANTS, decode_name, encode_prefix, is_partition
 from quorate.registry.records.singleton_records import decode_owner, decode_spec
 
 from .registration import decode_entry
@@ -58,7 +58,8 @@ async def names_page(
             return found, after
         after = _name_in(item)
         size_bytes += len(after) + len(item.value)
-        found.append(_listed(store, codec, item, after))
+        if not is_partition(after):
+            found.append(_listed(store, codec, item, after))
     return found, b""
 
 
@@ -73,7 +74,8 @@ def _listed(store: Store, codec: Codec, item: KeyValue, name: bytes) -> Listed:
             entry = decode_entry(codec, item)
             return Listed(entry.name, entry.pid.node, entry.fence, pid=entry.pid, metadata=entry.metadata)
         want = decode_spec(codec, item)
-        record = store.peek(OWNERS + (want.partition(name) or name)).value
+        stopped = want.partitioned and (want.paused or want.removed)
+        record = None if stopped else store.peek(OWNERS + (want.partition(name) or name)).value
         own = decode_owner(codec, record) if record is not None else None
     except DecodeError:
         # This node does not have the classes that it needs to decode the record.

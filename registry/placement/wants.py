@@ -127,8 +127,14 @@ class Wants:
             if result.succeeded:
                 return None
             item, registered, owner_before = result.results
-            if item is not None and not decode_spec(self._codec, item).removed:
+            known = None if item is None else decode_spec(self._codec, item)
+            if known is not None and not known.removed:
                 return item
+            if known is not None and not self.is_exported(known.kind):
+                raise SingletonConflict(
+                    f"the singleton {term!r} was removed, but its name is not free until a node exports {known.kind}, and "
+                    "deletes its state; nothing was changed"
+                )
             if item is not None or owner_before is not None:
                 if self._clock.monotonic() > until:
                     where = f" on {decode_owner(self._codec, owner_before).node}" if owner_before else ""
@@ -191,7 +197,10 @@ class Wants:
         """Mark the record, and wait until the owner has deleted it."""
         want, same = decode_spec(self._codec, item), [created_at(item.key, item.create_revision)]
         marked = Put(item.key, encode_spec(self._codec, replace(want, removed=True)))
-        await self._store.txn(same, [marked], timeout_s=timeout_s)
+        owner = Get(OWNERS + singletons_partition(want.kind, item.key.removeprefix(WANTS)))
+        result = await self._store.txn(same, [owner, marked], [owner], timeout_s=timeout_s)
+        if result.results[0] is None and not self.is_exported(want.kind):
+            return  # it does not run
         try:
             async with timeout(self._clock, until - self._clock.monotonic()):
                 while (
@@ -217,7 +226,13 @@ class Wants:
         await self._store.txn([absent(WANTS + name), absent(OWNERS + name)], left_by(name))
 
     async def pin(self, name: object, node: str | None, timeout_s: float | None) -> None:
-        """Pin a singleton to a node, or to none. Raises `SingletonError` if either does not exist, or the node cannot run it."""
+        """Pin a singleton to a node, or to none. Raises `SingletonError` if either does not exist, or the node cannot run it.
+
+        For a partitioned singleton, this pins its partition.
+        """
+        item = await self._store.get(WANTS + (key := encode_name(term_of(name))), timeout_s=timeout_s)
+        if item is not None and (partition := decode_spec(self._codec, item).partition(key)) is not None:
+            name = decode_name(partition)
         member = None if node is None else await self._member(node, timeout_s)
         known = self._directory.wants.get(encode_name(term_of(name)))
         if member is not None and known is not None and known.kind not in member.exports:
@@ -254,8 +269,7 @@ class Wants:
                 raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
             if (want := change(want)).partitioned and want.is_placed:
                 raise SingletonError(
-                    f"{want.key!r} shares its owner with other singletons, so it cannot be placed by itself; nothing was changed. "
-                    f"Its partition {decode_name(singletons_partition(want.kind, key))!r} can be moved"
+                    f"{want.key!r} shares its owner with other singletons, so it cannot be placed by itself; nothing was changed"
                 )
             value = encode_spec(self._codec, want)
             guard = unchanged(WANTS + key, item.mod_revision)

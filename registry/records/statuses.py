@@ -38,7 +38,11 @@ def status_of(directory: Directory, name: bytes, want: SingletonSpec) -> Singlet
     """What the store says of a singleton or a partition."""
     partition = want.partition(name)
     placed = partition or name
-    own = None if partition is not None and want.paused else directory.owners.get(placed)
+    own = (
+        None
+        if partition is not None and (want.paused or name in directory.failures)
+        else directory.owners.get(placed)
+    )
     failure = directory.failures.get(name) or directory.failures.get(placed)
     assigned = directory.places.get(placed, (None, 0))[0]
     member = directory.members.get(own.node) if own is not None else None
@@ -46,7 +50,7 @@ def status_of(directory: Directory, name: bytes, want: SingletonSpec) -> Singlet
     return SingletonStatus(
         name=decode_name(name),
         kind=want.kind,
-        pin=want.pin,
+        pin=directory.wants.get(placed, want).pin,
         assigned=assigned,
         owner=own.node if own is not None else None,
         fence=own.fence if own is not None else 0,

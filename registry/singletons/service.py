@@ -264,9 +264,10 @@ class Singletons:
     async def move(self, name: object, node: str | None, *, timeout_s: float | None = None) -> None:
         """Move a singleton to a node, and keep it there while that is alive. None: let the cluster choose again.
 
+        A partitioned singleton takes its partition along.
         Returns when the store has the request, not when the singleton has moved. Raises `SingletonError` if
         there is no such singleton, or if the node is not running, does not export its class, does not meet its
-        conditions or has the weight 0, or if the singleton is partitioned; `NoQuorum`, `OutcomeUnknown`.
+        conditions or has the weight 0; `NoQuorum`, `OutcomeUnknown`.
         """
         await self._wants.pin(name, node, timeout_s)
 

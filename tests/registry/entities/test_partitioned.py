@@ -41,6 +41,8 @@ class Bot(Singleton[list[int]], name="bot"):
         if self.name in self.broken:
             raise RuntimeError("no token")
         self.seen = state or []
+        if "loop" in self.broken:
+            Ref.of(self).cast(Bot.crash)
 
     def hand_over(self) -> list[int]:
         return self.seen
@@ -60,6 +62,10 @@ class Bot(Singleton[list[int]], name="bot"):
 
     def crash(self) -> None:
         raise RuntimeError("on purpose")
+
+    async def ask(self, other: Ref["Bot"]) -> list[int]:
+        await asyncio.sleep(1)
+        return await other.call(Bot.read)
 
     async def finish(self) -> str:
         await self.retire()
@@ -81,6 +87,25 @@ class Working(Bot, name="working"):
         await asyncio.sleep(1.5)
         await Ref.of(self).call(Bot.read)
         self.done.append(round(at.timestamp()))
+
+
+class Hanging(Bot, name="hanging"):
+    async def take_over(self, state: list[int] | None) -> None:  # type: ignore[override]  # `Singleton` allows both
+        super().take_over(state)
+        if self.name == X:
+            await asyncio.Event().wait()
+
+
+class Ticking(Bot, name="ticking"):
+    @every(1)
+    async def tick(self) -> None:
+        self.seen.append(0)
+        if self.name == X:
+            await asyncio.sleep(12)
+
+
+class Later(Bot, name="bot"):
+    state_version = 1
 
 
 class Stored(Durable, name="stored"):
@@ -145,7 +170,7 @@ def test_they_are_listed_and_their_names_are_taken() -> None:
             assert (status.name, status.owner, status.fence) == (X, partition.owner, partition.fence)
             assert (status.partition, node.singletons.count()) == (partition.name, 1)
             assert await node.singletons.page("ledger/") == ([status], b"")
-            [listed], _ = await names_page(node.store, node.kernel.codec, "ledger/")
+            [listed], _ = await names_page(node.store, node.kernel.codec)
             assert listed.node == status.owner
             assert sim.node(owner(sim)).singletons.pid_of(X) is not None
             with pytest.raises(SingletonConflict):
@@ -157,7 +182,9 @@ def test_they_are_listed_and_their_names_are_taken() -> None:
     simulate(main)
 
 
-def test_one_that_is_placed_from_the_beginning_has_its_own_owner_and_others_cannot_be_placed() -> None:
+def test_one_that_is_placed_from_the_beginning_has_its_own_owner_and_others_move_with_their_partition() -> (
+    None
+):
     async def main() -> None:
         async with cluster(Bot) as sim:
             singletons = sim.node("n1").singletons
@@ -165,8 +192,11 @@ def test_one_that_is_placed_from_the_beginning_has_its_own_owner_and_others_cann
             assert singletons.partitions() == []
             assert await (await bot(sim)).call(Bot.read) == [1]
             await bot(sim, Y)
-            with pytest.raises(SingletonError, match="cannot be placed by itself"):
-                await singletons.move(Y, sim.full("n2"))
+            for pin in (sim.full("n2"), sim.full("n3"), None):
+                await singletons.move(Y, pin)
+                await sim.run_for(1)
+                status = singletons.status_of(Y)
+                assert status is not None and status.pin == pin and pin in (None, status.owner)
             with pytest.raises(SingletonError, match="cannot be placed by itself"):
                 await singletons.ensure(Name(Bot, Y), apart="bots")
 
@@ -314,17 +344,107 @@ def test_a_job_runs_once_for_each_time_across_moves_and_pauses() -> None:
     simulate(main)
 
 
-def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since() -> None:
+@pytest.mark.parametrize("meanwhile", ["nothing", "a move", "a pause"])
+def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(meanwhile: str) -> None:
     async def main() -> None:
-        async with cluster(Bot) as sim:
+        async with cluster(Bot, nodes=4) as sim:
             used, unused = await bot(sim, X), await bot(sim, Y)
             for ref in (used, unused):
                 await ref.call(Bot.note, 1)
             sim.pause(owner(sim), 20)
             await sim.run_for(10)
             await used.call(Bot.note, 2)
+            if meanwhile == "a move":
+                await move(sim)
+            elif meanwhile == "a pause":
+                await sim.node("n1").singletons.pause(Y)
             await sim.run_for(20)
+            await sim.node("n1").singletons.resume(Y)
             assert [await ref.call(Bot.read) for ref in (used, unused)] == [[2], [1]]
+
+    simulate(main)
+
+
+def test_one_that_keeps_crashing_is_started_after_growing_delays() -> None:
+    async def main() -> None:
+        async with cluster(Bot) as sim:
+            Bot.broken.add("loop")
+            await bot(sim)
+            await sim.run_for(20)
+            assert 5 < len(Bot.starts) < 12
+
+    simulate(main)
+
+
+def test_they_stay_if_the_other_node_cannot_read_their_states() -> None:
+    async def main() -> None:
+        async with cluster(Later) as sim:
+            await (ref := await bot(sim, X, Later)).call(Bot.save, 1)
+            sim.configure(other := "n2" if owner(sim) == "n3" else "n3", exports=[Bot])
+            await sim.stop(other)
+            sim.restart(other)
+            await sim.run_for(3)
+            sim.node(owner(sim)).singletons.draining = True
+            await sim.run_for(5)
+            assert await ref.call(Bot.read) == [1]
+            sim.configure(other, exports=[Later])
+            await sim.stop(other)
+            sim.restart(other)
+            await sim.run_for(40)
+            assert (owner(sim), await ref.call(Bot.read)) == (other, [1])
+
+    simulate(main)
+
+
+def test_one_that_is_awaited_starts_again_while_its_partition_waits_to_move() -> None:
+    async def main() -> None:
+        async with cluster(Bot) as sim:
+            asking, asked = await bot(sim, X), await bot(sim, Y)
+            await asking.call(Bot.read)
+            call = asyncio.ensure_future(asking.call(Bot.ask, asked))
+            node = sim.node(owner(sim))
+            node.singletons.draining = True
+            await sim.run_for(0.7)
+            node.kernel.stop_process(node.singletons.pid_of(Y) or node.pid, "kill")
+            await sim.run_for(2)
+            assert call.done() and call.result() == []
+
+    simulate(main)
+
+
+def test_one_that_hangs_in_take_over_holds_up_neither_a_move_nor_its_removal() -> None:
+    async def main() -> None:
+        async with cluster(Hanging) as sim:
+            await bot(sim, X, Hanging)
+            await (await bot(sim, Y, Hanging)).call(Bot.read)
+            await move(sim)
+            await sim.node("n1").singletons.remove(X, timeout_s=2)
+
+    simulate(main)
+
+
+def test_jobs_go_on_while_a_move_waits_for_the_long_job_of_a_neighbour() -> None:
+    async def main() -> None:
+        async with cluster(Ticking) as sim:
+            await bot(sim, X, Ticking)
+            ref = await bot(sim, Y, Ticking)
+            await sim.run_for(2)
+            await move(sim, 14)
+            assert len(await ref.call(Bot.read)) >= 14
+
+    simulate(main)
+
+
+def test_one_whose_class_no_node_exports_is_removed_once_one_does() -> None:
+    async def main() -> None:
+        async with cluster(Stored) as sim:
+            await bot(sim)
+            await sim.node("n1").singletons.remove(X, timeout_s=5)
+            with pytest.raises(SingletonConflict, match="until a node exports bot"):
+                await bot(sim, X, Stored)
+            sim.node("n2").export(Bot)
+            await sim.run_for(3)
+            assert await (await bot(sim, X, Stored)).call(Stored.add) == 1
 
     simulate(main)
 
