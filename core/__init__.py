@@ -95,7 +95,8 @@ from .supervision.dynamic_supervisor import DynamicSupervisor
 from .supervision.partition_supervisor import Partitions, PartitionSupervisor
 from .supervision.supervisor import ChildCounts, ChildInfo, Supervisor
 from .values.address import Address, NodeName, parse_seed
-from .values.codec import Code, Codec, canonical
+from .values.canonical import canonical
+from .values.codec import Code, Codec
 from .values.exports import Exports, Factory
 from .values.frames import Channel
 from .values.packing import pack, split, unpack

@@ -19,7 +19,7 @@ from quorate.core.servers.gen_server import GenServer
 from quorate.core.servers.invocation import CallRejected
 from quorate.core.servers.ref import Ref
 from quorate.core.servers.server_cell import ServerCell
-from quorate.core.values.codec import canonical
+from quorate.core.values.canonical import canonical
 from quorate.core.values.pid import Pid
 
 from .child_spec import ChildSpec

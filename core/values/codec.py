@@ -6,15 +6,11 @@ have to be exported by name. An exception keeps its type if that is exported, an
 An exported class itself is sent as its name. bytearray and memoryview arrive as bytes. (`packing.py` has raw msgpack,
 for records whose layout the library defines.)
 
-`canonical` encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as
-keys.
-
 A decoder returns only built-in, library and exported types, and raises only `DecodeError`, whatever the bytes.
 """
 
 import dataclasses
-import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum, Flag, IntEnum
 from typing import Any, Protocol, TypeVar
@@ -23,13 +19,14 @@ import msgpack
 
 from quorate.core.errors import DecodeError, EncodeError, QuorateError, RemoteError, TooLarge
 
+from .attachments import detached, has_large
 from .hash_guard import UNGUARDED, HashGuard
 from .packing import AS_DATETIME, Packers, explain
 from .pid import Alias, Down, ExitSignal, HandlerGone, MonitorRef, NodeLost, NodeUp, Pid, RemoteName
 from .record import field_names
 from .text import exception_parts, safe_repr, text_of
 
-SIZE_LIMIT_BYTES = 16 * 1024 * 1024 - 1024  # of one value; less than the limit of a frame
+SIZE_LIMIT_BYTES = 16 * 1024 * 1024 - 1024  # of one value, without its attachments
 REASON_LIMIT_BYTES = 256 * 1024  # of an exit reason
 DEPTH_LIMIT = 64  # of nested tuples, sets and messages; for lists and dicts, msgpack's limit of 511 applies
 ELEMENTS_LIMIT = 256 * 1024  # of one value: members of lists, tuples, sets, dicts and messages, at all depths
@@ -65,6 +62,7 @@ class Code(IntEnum):
     SINGLETON_REF = 21
     SINGLETON_MESSAGE = 22
     ENTITY_REF = 23
+    ATTACHMENT = 24
 
 
 T = TypeVar("T", list[Any], dict[Any, Any])
@@ -189,6 +187,11 @@ class Codec:
         self._limited = True
         self._has_large_map = False
         self._extensions = 0
+        self._attached: list[bytes] | None = (
+            None  # of the value that is being encoded, if it may have attachments
+        )
+        self._thorough = False  # they are looked for in all of it
+        self._attachments: Sequence[bytes] = ()  # of the value that is being decoded
         self._encoders: dict[type, tuple[int, Callable[[Any], object]]] = {
             tuple: (Code.TUPLE, list),
             Pid: (Code.PID, lambda pid: [pid.node, pid.creation, pid.serial]),
@@ -221,6 +224,7 @@ class Codec:
             Code.MESSAGE: self._message,
             Code.ENUM: self._enum,
             Code.EXCEPTION: self._exception,
+            Code.ATTACHMENT: self._attachment,
         }
 
     def extend(
@@ -250,13 +254,18 @@ class Codec:
         `failed` is what an `EncodeError` says about the part.
         Raises `EncodeError`, `TooLarge`.
         """
-        self._depth = 0
+        outer, self._attached, self._depth = self._attached, None, 0
         try:
             data = self._pack(value)
         except Exception as error:  # the user's attributes and time zones may raise anything
             raise self._explain(value, what, error, failed) from error
-        if not limited or (len(data) <= self._elements_limit and len(data) <= self.limit_bytes):
-            return data
+        finally:
+            self._attached = outer
+        if limited and (len(data) > self._elements_limit or len(data) > self.limit_bytes):
+            self._check_size(data, what)
+        return data
+
+    def _check_size(self, data: bytes, what: str) -> None:
         have, them = ("have", "them") if what.endswith("s") else ("has", "it")
         if len(data) > self.limit_bytes:
             raise TooLarge(
@@ -273,6 +282,23 @@ class Codec:
                     size_bytes=len(data),
                     limit_bytes=self.limit_bytes,
                 ) from error
+
+    def encode_attached(self, fields: list[Any], attachments: list[bytes], what: str = "message") -> bytes:
+        """Like `encode`, but append large bytes to `attachments` (see `attachments.py`). They do not count for the limit."""
+        outer, self._attached, self._depth = self._attached, attachments, 0
+        try:
+            try:
+                data = self._pack(fields)
+                if len(data) > self.limit_bytes:
+                    attachments.clear()
+                    self._thorough = True
+                    data = self._pack(fields)
+            finally:
+                self._attached, self._thorough = outer, False
+        except Exception as error:  # as in `encode`
+            raise self._explain(fields, what, error, "cannot be sent") from error
+        if len(data) > self._elements_limit or len(data) > self.limit_bytes:
+            self._check_size(data, what)
         return data
 
     def encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
@@ -293,7 +319,14 @@ class Codec:
         return data if len(data) <= REASON_LIMIT_BYTES else self.encode(safe_repr(reason), "reason")
 
     def _pack(self, value: object) -> bytes:
+        if self._attached is not None and type(value) is list and (self._thorough or has_large(value)):
+            value = detached(value, self._attach)
         return self._packers.pack(value)
+
+    def _attach(self, data: bytes) -> object:
+        assert self._attached is not None
+        self._attached.append(data)
+        return msgpack.ExtType(Code.ATTACHMENT, self._packers.pack(len(self._attached) - 1))
 
     def _extension(self, value: object) -> object:
         """Encode a type that msgpack does not support as an extension. Sets are sorted to make runs reproducible."""
@@ -414,6 +447,19 @@ class Codec:
         if self._large:
             self._structure.elements = self._structure.nested_bytes = 0
         return self._unpack(data)
+
+    def decode_attached(self, data: bytes, attachments: Sequence[bytes]) -> Any:
+        """Decode what `encode_attached` has encoded. Raises only `DecodeError`."""
+        outer, self._attachments = self._attachments, attachments
+        try:
+            return self.decode(data)
+        finally:
+            self._attachments = outer
+
+    def _attachment(self, number: object) -> bytes:
+        if type(number) is not int or not 0 <= number < len(self._attachments):
+            raise DecodeError("the value refers to an attachment that it does not have")
+        return self._attachments[number]
 
     def decode_call(self, data: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Decode the arguments that `encode_call` encoded."""
@@ -564,35 +610,3 @@ def _has(value: object, name: str) -> bool:
         return hasattr(value, name)
     except Exception:  # noqa: BLE001 -- the user's properties may raise anything
         return False
-
-
-# -- canonical bytes --------------------------------------------------------------------------------------
-
-_CANONICAL = Codec()
-
-
-def canonical(value: object) -> bytes:
-    """Encode a name for use as a key. Equal values give equal bytes, in every process and release.
-
-    Dicts and sets are sorted by the bytes of their keys, and -0.0 becomes 0.0. Values of different types are
-    different names: 1, 1.0 and True, or ("a", 1) and ["a", 1]. `Codec.decode` decodes the result. Raises
-    `EncodeError` for NaN and for types that have to be exported, and `TooLarge`.
-    """
-    return _CANONICAL.encode(_ordered(value, 0), "name")
-
-
-def _ordered(value: Any, depth: int) -> Any:
-    """The same value with its dicts sorted by their encoded keys, since msgpack keeps their order."""
-    if depth > DEPTH_LIMIT:
-        raise EncodeError(f"nested more than {DEPTH_LIMIT} deep", "name")
-    kind = type(value)
-    if kind is float:
-        if math.isnan(value):
-            raise EncodeError("NaN cannot be part of a name, since it never equals itself", "name")
-        return value + 0.0  # -0.0 becomes 0.0
-    if kind is dict:
-        pairs = [(_ordered(key, depth + 1), _ordered(part, depth + 1)) for key, part in value.items()]
-        return dict(sorted(pairs, key=lambda pair: _CANONICAL.encode(pair[0], "name")))
-    if kind is list or kind is tuple or kind is set or kind is frozenset:
-        return kind(_ordered(part, depth + 1) for part in value)
-    return value

@@ -1,0 +1,37 @@
+"""Encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as keys."""
+
+import math
+from typing import Any
+
+from quorate.core.errors import EncodeError
+
+from .codec import DEPTH_LIMIT, Codec
+
+_CANONICAL = Codec()
+
+
+def canonical(value: object) -> bytes:
+    """Encode a name for use as a key. Equal values give equal bytes, in every process and release.
+
+    Dicts and sets are sorted by the bytes of their keys, and -0.0 becomes 0.0. Values of different types are
+    different names: 1, 1.0 and True, or ("a", 1) and ["a", 1]. `Codec.decode` decodes the result. Raises
+    `EncodeError` for NaN and for types that have to be exported, and `TooLarge`.
+    """
+    return _CANONICAL.encode(_ordered(value, 0), "name")
+
+
+def _ordered(value: Any, depth: int) -> Any:
+    """The same value with its dicts sorted by their encoded keys, since msgpack keeps their order."""
+    if depth > DEPTH_LIMIT:
+        raise EncodeError(f"nested more than {DEPTH_LIMIT} deep", "name")
+    kind = type(value)
+    if kind is float:
+        if math.isnan(value):
+            raise EncodeError("NaN cannot be part of a name, since it never equals itself", "name")
+        return value + 0.0  # -0.0 becomes 0.0
+    if kind is dict:
+        pairs = [(_ordered(key, depth + 1), _ordered(part, depth + 1)) for key, part in value.items()]
+        return dict(sorted(pairs, key=lambda pair: _CANONICAL.encode(pair[0], "name")))
+    if kind is list or kind is tuple or kind is set or kind is frozenset:
+        return kind(_ordered(part, depth + 1) for part in value)
+    return value
