@@ -52,10 +52,12 @@ from .errors import (
     TooManyChildren,
     VersionMismatch,
 )
+from .lanes.rate import Rate
+from .lanes.signal_lane import SignalLane
+from .lanes.stats import LaneStats, LinkStats
 from .links.config import LinkConfig
 from .links.link import Peer
 from .links.links import LinkListener, Links
-from .links.signal_lane import SignalLane
 from .node import LinkLayer, ProcessNode, Subscription
 from .processes.calls import Caller, Request
 from .processes.config import MailboxLimit, MailboxPolicy, ProcessConfig
@@ -98,7 +100,7 @@ from .values.address import Address, NodeName, parse_seed
 from .values.canonical import canonical
 from .values.codec import Code, Codec
 from .values.exports import Exports, Factory
-from .values.frames import Channel
+from .values.frames import Channel, Lane, WhenFull
 from .values.packing import pack, split, unpack
 from .values.pid import (
     Alias,
@@ -175,10 +177,13 @@ __all__ = [
     "HandlerRef",
     "HandshakeFailed",
     "Kubernetes",
+    "Lane",
+    "LaneStats",
     "LinkConfig",
     "LinkError",
     "LinkLayer",
     "LinkListener",
+    "LinkStats",
     "Links",
     "LocalNameTaken",
     "MailboxFull",
@@ -208,6 +213,7 @@ __all__ = [
     "ProcessInfo",
     "ProcessNode",
     "QuorateError",
+    "Rate",
     "RealClock",
     "RealDisk",
     "RealEntropy",
@@ -236,6 +242,7 @@ __all__ = [
     "TooManyChildren",
     "TraceEvent",
     "VersionMismatch",
+    "WhenFull",
     "call_method",
     "canonical",
     "child",

@@ -20,10 +20,10 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, o
 from .admin.server import AdminServer
 from .distribution.remote import RemoteProcesses
 from .errors import ApplicationFailed, ConfigError, DecodeError, LinkError, NoProcess, NotCallable
+from .lanes.signal_lane import SignalLane
 from .links.connection import Connection
 from .links.endpoint import Endpoint
 from .links.link import Handler, Peer
-from .links.signal_lane import SignalLane
 from .processes.calls import DownCallback, PendingCall
 from .processes.config import ProcessConfig
 from .processes.crash_report import describe_process
@@ -162,11 +162,11 @@ class ProcessNode:
         if self.runtime.monitor_loop is not None and self._config.slow_s < math.inf:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
-        self._kernel = self._remote.kernel = kernel
+        self._kernel = kernel
+        self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()
         self._applications = Applications(kernel, self, self.application_failed)
-        self._remote.start_exported = self._start_exported
         if self._links is not None:
             self._remote.reach = self._links.reach
             await self._links.start()
@@ -290,27 +290,28 @@ class ProcessNode:
     ) -> Pid:
         kernel, name = self.kernel, self.exports.name_of(thing)
         if node == self.name:
-            started = self._start_exported(name, list(args), kwargs)
+            started = self._start_exported(name, args, kwargs)
             return started if isinstance(started, Pid) else await started
-        packed = kernel.codec.encode_call(args, kwargs)
         pid = await kernel.wait_for(
             PendingCall(kernel.loop.create_future(), f"the start of {name}", node),
             self._config.call_timeout_s,
-            lambda pending: self._remote.start(node, name, packed, pending),
+            lambda pending: self._remote.start(node, name, args, kwargs, pending),
         )
         return cast("Pid", pid)
 
-    def _start_exported(self, name: str, args: list[Any], kwargs: dict[str, Any]) -> Pid | Awaitable[Pid]:
+    def _start_exported(
+        self, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Pid | Awaitable[Pid]:
         thing = self.exports.startable(name)
         if thing is None:
             raise NotCallable(
                 f"{self.name} exports nothing as {name!r:.200} that can be started, so nothing happened"
             )
-        context, arguments = contextvars.Context(), tuple(args)
+        context = contextvars.Context()
         if isinstance(thing, type):
-            cell = context.run(start, self.kernel, thing, arguments, kwargs)
+            cell = context.run(start, self.kernel, thing, args, kwargs)
             return _begun(cell) if isinstance(cell.server, Supervisor) else cell.pid
-        return context.run(spawn, self.kernel, thing, arguments, kwargs).pid
+        return context.run(spawn, self.kernel, thing, args, kwargs).pid
 
     @property
     def tasks(self) -> Tasks:
@@ -329,8 +330,16 @@ class ProcessNode:
         return Ref(self.kernel, pid)
 
     def send(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
-        """Like `Process.send`, but for plain asyncio code."""
+        """Like `Process.send`, but for plain asyncio code. That cannot be suspended, so use `send_patiently` in a loop."""
         (self._kernel or self.kernel).send(to, message)
+
+    def send_nowait(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
+        """See `Process.send_nowait`."""
+        self.kernel.send_nowait(to, message)
+
+    async def send_patiently(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
+        """See `Process.send_patiently`."""
+        await self.kernel.send_patiently(to, message)
 
     def send_after(self, delay_s: float, to: Pid | RemoteName | Alias | str, message: object) -> MessageTimer:
         """Send a message in `delay_s` seconds, unless the timer is cancelled."""
@@ -395,7 +404,7 @@ class ProcessNode:
 
     def pending_calls(self) -> int:
         """Return the number of calls from this node that wait for another node."""
-        return self._remote.pending_calls()
+        return len(self._remote.calls)
 
     def process_info(self, pid: Pid) -> ProcessInfo | None:
         """Return the status of a process of this node, or None if it does not exist."""
@@ -491,10 +500,6 @@ class ProcessNode:
         Raises `TooLarge`.
         """
         return self._links is not None and self._links.send(peer, channel, payload)
-
-    async def drained(self, peer: str) -> None:
-        """Return when the send queue to a node may have room again, or there is no link."""
-        await self._remote.drained(peer)
 
     # -- callbacks of the links (see `LinkListener`) -------------------------------------------------------
 

@@ -36,11 +36,15 @@ from quorate.core import (
     ConfigError,
     Discovery,
     Disk,
+    Lane,
     LinkConfig,
     Links,
+    LinkStats,
+    NodeName,
     Peer,
     ProcessConfig,
     ProcessNode,
+    Rate,
     Ref,
     Runtime,
     SignalLane,
@@ -270,6 +274,18 @@ class Node(ProcessNode):
     def singletons(self) -> Singletons:
         """The singletons of the cluster: `get`, `move`, `status`."""
         return self._part(self._singletons)
+
+    def link_stats(self) -> dict[str, LinkStats]:
+        """The traffic on each link, by the name of its peer."""
+        return self._part(self._layer).stats()
+
+    def limit_rate(self, peer: str, rate: Rate | None, *, control: bool = False) -> None:
+        """Cap what this node sends to one peer, instead of `LinkConfig.signal_rate` or, with `control`, `control_rate`. None: no cap."""
+        if not isinstance(rate, Rate | None):
+            raise ConfigError(f"the cap must be a Rate, such as Rate(bytes_per_s=1e6), not {rate!r:.100}")
+        self._part(self._layer).limit_rate(
+            str(NodeName.parse(peer)), Lane.CONTROL if control else Lane.SIGNALS, rate
+        )
 
     def members(self) -> list[Member]:
         """The nodes of the cluster that have a session, as this node last knew."""

@@ -28,6 +28,8 @@ from .server import decode_reply, encode_request
 
 _NAME = "client"
 
+_REPLY_LIMIT_BYTES = 16 * 1024 * 1024
+
 
 class AdminClient:
     """One connection to the node at `address` (`app@host:port` or `host:port`). Use it as a context manager.
@@ -97,7 +99,7 @@ class AdminClient:
             self.node = ident.name
             self._limit_bytes = ident.control_limit_bytes
             self._connection = dial.connection
-            self._connection.attach(self, frame_limit_bytes=self._endpoint.config.signal_frame_limit_bytes)
+            self._connection.attach(self, frame_limit_bytes=_REPLY_LIMIT_BYTES)
         finally:
             dial.forget()
             if self._connection is None:

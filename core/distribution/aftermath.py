@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
-from quorate.core.links.signal_lane import SignalLane
 from quorate.core.runtime.safe_logger import SafeLogger
 
 log = SafeLogger("quorate.process")

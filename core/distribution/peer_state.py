@@ -1,11 +1,13 @@
 """The state that belongs to the link to one peer: links, monitors and calls between processes."""
 
 from quorate.core.errors import TooLarge
+from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
-from quorate.core.links.signal_lane import SignalLane
 from quorate.core.processes.calls import DownCallback, PendingCall
 from quorate.core.processes.cell import Cell
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.values.frames import WhenFull
+from quorate.core.values.packing import pack
 from quorate.core.values.pid import MonitorRef, Pid
 
 log = SafeLogger("quorate.process")
@@ -26,6 +28,7 @@ class PeerState:
         "monitored_by",
         "monitors",
         "name",
+        "over",
         "unlinking",
     )
 
@@ -34,9 +37,12 @@ class PeerState:
         self.creation = 0
         self.link_number = 0
         self.lane = lane
+        self.over = False
         self.links: dict[tuple[int, int], None] = {}  # (serial here, serial there)
         self.unlinking: dict[tuple[int, int], int] = {}  # not acknowledged yet
-        self.monitors: dict[int, tuple[MonitorRef, Pid, DownCallback]] = {}  # set by this node
+        self.monitors: dict[
+            int, tuple[MonitorRef, Pid, DownCallback, int]
+        ] = {}  # of this node, each with its sender
         self.monitored_by: dict[int, Cell] = {}  # processes of this node that the peer monitors
         self.calls: dict[int, PendingCall] = {}  # calls of this node that wait for the peer
 
@@ -49,14 +55,16 @@ class PeerState:
         """Whether something would be lost with the link."""
         return bool(self.links or self.monitors or self.monitored_by or self.calls or self.unlinking)
 
-    def post(self, frame: bytes) -> bool:
-        """Send a signal, even if the send queue is full. Returns False if it was too large to be sent."""
+    def post(self, sender: int, receiver: int | None, fields: list[object]) -> None:
+        """Send a signal without values of users, even if the send queue is full."""
         try:
-            self.lane.send_signal(frame, queue_if_busy=True)
+            self.lane.send_signal(pack(fields), sender, receiver, (), WhenFull.OWED)
         except TooLarge as error:
             log.error("a signal to %s was not sent: %s", self.name, error)
-            return False
-        return True
+
+    def monitor_ref(self, number: int) -> MonitorRef:
+        """A monitor that the peer has set."""
+        return MonitorRef(self.name, self.creation, number)
 
     def pid(self, serial: int) -> Pid:
         return Pid(self.name, self.creation, serial)

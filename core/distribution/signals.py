@@ -1,248 +1,155 @@
 """The signals between processes of different nodes, and their encoding. Pure.
 
-A frame is a msgpack array of the signal's number and its fields. User values (`body`, `args`, `reason`) are bytes inside
-it, encoded by a `Codec`. So a value of an unknown type costs one message and not the link. The sending node is the peer
-of the link, so a frame contains only the serial of the sending process. The receiver is addressed with the creation of
-its node, so no signal reaches a process of an earlier or later start of that node.
+A signal is a msgpack array: its number, the fields of `SHAPES`, and then the user's values: at most 15 in all. A frame has one
+signal, or an array of several. The sending node is the peer of the link, so a signal has only the serial of the sending process. The
+receiver is addressed with the creation of its node, so no signal reaches a process of an earlier or later start of that node.
 
-`decode` accepts only frames that have exactly the fields of one signal. It raises only `DecodeError`.
+A value that this node cannot decode costs one signal, and not the link. Unknown signals and additional fields are ignored, so that
+later versions can add some.
 """
 
-import dataclasses
-from typing import Any, ClassVar
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
 
 from quorate.core.errors import DecodeError
-from quorate.core.values.packing import pack, unpack
+from quorate.core.lanes.fragments import Attached
+from quorate.core.lanes.send_queue import BATCH_SIGNALS
+from quorate.core.values.codec import Codec
+from quorate.core.values.packing import split
 from quorate.core.values.pid import Pid
-from quorate.core.values.record import record
 
 CHAIN_LIMIT = 1000  # callers that wait for one another
-_LIMIT = 2**63
+NUMBER_LIMIT = 2**63  # of serials, creations and ids
 
+SEND: Final = 1  # to, creation; message
+SEND_NAME: Final = 2  # a local name of the receiving node; message
+SEND_ALIAS: Final = 3  # alias, creation; message
+# to, creation, name (if `to` is 0), method, reply_id (0: a cast), reply_node ("": the sender), reply_creation, chain; args, kwargs
+CALL: Final = 4
+REPLY: Final = 5  # reply_id, creation; result
+FORWARDED: Final = 6  # reply_id, creation, node: from now on, the call fails if that node is lost
+EXIT: Final = 7  # source, to, creation, linked (1: because of a link), encoded reason
+LINK: Final = 8  # source, to, creation
+UNLINK: Final = 9  # source, to, creation, id
+UNLINKED: Final = 10  # source, to, creation, id: acknowledges UNLINK
+MONITOR: Final = 11  # id, to, creation
+DEMONITOR: Final = 12  # id
+GONE: Final = 13  # id, encoded reason: the monitored process has exited, or does not exist
+START: Final = 14  # an exported name, reply_id, reply_creation; args, kwargs
+FAILURE: Final = 15  # reply_id, creation, kind, body (see `call_results.py`)
 
-@record(frozen=True, slots=True)
-class Signal:
-    """One signal. Serials, creations and ids are integers from 0."""
-
-    op: ClassVar[int] = 0
-
-
-@record(frozen=True, slots=True)
-class Send(Signal):
-    """A message to a pid."""
-
-    op: ClassVar[int] = 1
-    to: int
-    creation: int
-    body: bytes
-
-
-@record(frozen=True, slots=True)
-class SendName(Signal):
-    """A message to a local name of the receiving node."""
-
-    op: ClassVar[int] = 2
-    name: str
-    body: bytes
-
-
-@record(frozen=True, slots=True)
-class SendAlias(Signal):
-    """A message to an alias of a process."""
-
-    op: ClassVar[int] = 3
-    alias: int
-    creation: int
-    body: bytes
-
-
-@record(frozen=True, slots=True)
-class Call(Signal):
-    """A call of a method of the process `to`, or of the one named `name` if `to` is 0.
-
-    The reply goes to `reply_id` on `reply_node` ("": the sender of this frame). For a cast, which has no reply,
-    `reply_id` is 0. `chain` holds the pid of each process that waits for this call.
-    """
-
-    op: ClassVar[int] = 4
-    to: int
-    creation: int
-    name: str
-    method: str
-    args: bytes
-    reply_id: int
-    reply_node: str
-    reply_creation: int
-    chain: tuple[Pid, ...]
-
-
-@record(frozen=True, slots=True)
-class CallReply(Signal):
-    """The reply to a call or a start. `kind` says how to decode `body` (see `call_results.py`)."""
-
-    op: ClassVar[int] = 5
-    reply_id: int
-    creation: int
-    kind: int
-    body: bytes
-
-
-@record(frozen=True, slots=True)
-class Forwarded(Signal):
-    """The call with this `reply_id` was forwarded to `node`. From now on, it fails if that node is lost."""
-
-    op: ClassVar[int] = 6
-    reply_id: int
-    creation: int
-    node: str
-
-
-@record(frozen=True, slots=True)
-class ExitTo(Signal):
-    """An exit signal. `linked` is 1 if it was sent because of a link, and 0 if it was sent explicitly."""
-
-    op: ClassVar[int] = 7
-    source: int
-    to: int
-    creation: int
-    linked: int
-    reason: bytes
-
-
-@record(frozen=True, slots=True)
-class Link(Signal):
-    """`source` has linked itself to `to`."""
-
-    op: ClassVar[int] = 8
-    source: int
-    to: int
-    creation: int
-
-
-@record(frozen=True, slots=True)
-class Unlink(Signal):
-    """`source` has unlinked itself from `to`. The receiver acknowledges it with `id`."""
-
-    op: ClassVar[int] = 9
-    source: int
-    to: int
-    creation: int
-    id: int
-
-
-@record(frozen=True, slots=True)
-class Unlinked(Signal):
-    """The acknowledgement of an `Unlink` of `to`."""
-
-    op: ClassVar[int] = 10
-    source: int
-    to: int
-    creation: int
-    id: int
-
-
-@record(frozen=True, slots=True)
-class Monitor(Signal):
-    """A process of the sender monitors `to`. The sender has chosen `id`."""
-
-    op: ClassVar[int] = 11
-    id: int
-    to: int
-    creation: int
-
-
-@record(frozen=True, slots=True)
-class Demonitor(Signal):
-    """The sender removes its monitor `id`."""
-
-    op: ClassVar[int] = 12
-    id: int
-
-
-@record(frozen=True, slots=True)
-class Gone(Signal):
-    """The process that the receiver monitors with `id` has exited, or does not exist."""
-
-    op: ClassVar[int] = 13
-    id: int
-    reason: bytes
-
-
-@record(frozen=True, slots=True)
-class Start(Signal):
-    """Start the server class or process function that the receiver exports as `name`. The reply is its pid."""
-
-    op: ClassVar[int] = 14
-    name: str
-    args: bytes
-    reply_id: int
-    reply_creation: int
-
-
-_SIGNALS: tuple[type[Signal], ...] = (
-    Send,
-    SendName,
-    SendAlias,
-    Call,
-    CallReply,
-    Forwarded,
-    ExitTo,
-    Link,
-    Unlink,
-    Unlinked,
-    Monitor,
-    Demonitor,
-    Gone,
-    Start,
-)
-_SHAPES: dict[int, tuple[type[Signal], tuple[Any, ...]]] = {
-    kind.op: (kind, tuple(field.type for field in dataclasses.fields(kind))) for kind in _SIGNALS
+SHAPES: dict[int, tuple[tuple[type, ...], int]] = {
+    SEND: ((int, int), 1),
+    SEND_NAME: ((str,), 1),
+    SEND_ALIAS: ((int, int), 1),
+    CALL: ((int, int, str, str, int, str, int, list), 2),
+    REPLY: ((int, int), 1),
+    FORWARDED: ((int, int, str), 0),
+    EXIT: ((int, int, int, int, bytes), 0),
+    LINK: ((int, int, int), 0),
+    UNLINK: ((int, int, int, int), 0),
+    UNLINKED: ((int, int, int, int), 0),
+    MONITOR: ((int, int, int), 0),
+    DEMONITOR: ((int,), 0),
+    GONE: ((int, bytes), 0),
+    START: ((str, int, int), 2),
+    FAILURE: ((int, int, int, bytes), 0),
 }
-
-_NAMES = {kind.op: tuple(field.name for field in dataclasses.fields(kind)) for kind in _SIGNALS}
-
-
-def encode(signal: Signal) -> bytes:
-    """Return the frame of a signal."""
-    fields: list[Any] = [getattr(signal, name) for name in _NAMES[signal.op]]
-    if isinstance(signal, Call):
-        fields[-1] = [[pid.node, pid.creation, pid.serial] for pid in signal.chain]
-    return pack([signal.op, *fields])
+"""The types of the fields of each signal, and the number of values after them."""
 
 
-def decode(data: bytes | memoryview) -> Signal:
-    """Return the signal in a frame. Raises `DecodeError`."""
-    fields = unpack(data)
-    if type(fields) is not list or not fields or type(fields[0]) is not int:
+@dataclass(frozen=True, slots=True)
+class Undecodable:
+    """Stands for a value that this node cannot decode."""
+
+    error: DecodeError
+
+
+def decode(codec: Codec, frame: bytes) -> Sequence[Any] | Iterator[Any]:
+    """Return the signals in a frame, which still have to be checked by `fields_of`. Raises `DecodeError`."""
+    attachments = frame.attachments if type(frame) is Attached else ()
+    is_batch = frame[:1] == b"\xdc"  # no signal has 16 fields or more
+    if is_batch and (attachments or int.from_bytes(frame[1:3]) > BATCH_SIGNALS):
+        raise DecodeError(f"a batch has attachments, or more than {BATCH_SIGNALS} signals")
+    try:
+        decoded = codec.decode_attached(frame, attachments) if attachments else codec.decode(frame)
+    except DecodeError:
+        return (
+            map(partial(_alone, codec), split(frame)) if is_batch else [_by_fields(codec, frame, attachments)]
+        )
+    return decoded if is_batch else (decoded,)
+
+
+def _alone(codec: Codec, signal: bytes) -> Any:
+    try:
+        return codec.decode(signal)
+    except DecodeError:
+        return _by_fields(codec, signal, ())
+
+
+def _by_fields(codec: Codec, signal: bytes, attachments: Sequence[bytes]) -> list[Any]:
+    if not 0x90 < int.from_bytes(signal[:1]) <= 0x9F:
+        raise DecodeError("invalid signal: expected an array of 1 to 15 fields")
+    fields: list[Any] = []
+    for field in split(signal):
+        try:
+            fields.append(codec.decode_attached(field, attachments))
+        except DecodeError as error:
+            fields.append(Undecodable(error))
+    return fields
+
+
+def fields_of(signal: Any) -> list[Any] | None:
+    """Return the fields and values of a decoded signal, without its number. None if this version does not know it.
+
+    Raises `DecodeError`.
+    """
+    if type(signal) is not list or not signal or type(signal[0]) is not int:
         raise DecodeError("invalid signal: expected an array that begins with a number")
-    op = fields.pop(0)
-    known = _SHAPES.get(op)
+    known = SHAPES.get(signal[0])
     if known is None:
-        raise DecodeError(f"unknown signal {op}")
-    kind, shape = known
-    if len(fields) != len(shape):
-        raise DecodeError(f"{kind.__name__} has {len(shape)} fields, not {len(fields)}")
-    for index, expected in enumerate(shape):
-        value = fields[index]
-        if expected is int:
-            if type(value) is not int or not 0 <= value < _LIMIT:
-                raise DecodeError(f"field {index} of {kind.__name__} is not an integer from 0 to 2^63 - 1")
-        elif expected is bytes or expected is str:
-            if type(value) is not expected:
-                raise DecodeError(f"field {index} of {kind.__name__} is not {expected.__name__}")
-        else:
-            fields[index] = _chain(value)
-    return kind(*fields)
+        return None
+    types, values = known
+    fields = signal[1 : 1 + len(types)]
+    if tuple(map(type, fields)) != types or len(signal) <= len(types) + values:
+        raise DecodeError(f"signal {signal[0]} has too few fields, or one of a wrong type")
+    for field in fields:
+        if type(field) is int and not 0 <= field < NUMBER_LIMIT:
+            raise DecodeError(f"signal {signal[0]} has a number that is not from 0 to 2^63 - 1")
+    return signal[1 : 1 + len(types) + values]
 
 
-def _chain(value: object) -> tuple[Pid, ...]:
-    if type(value) is not list or len(value) > CHAIN_LIMIT:
+def arguments(args: object, kwargs: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the arguments of a call. Raises `DecodeError`."""
+    if (
+        type(args) is list
+        and type(kwargs) is dict
+        and (not kwargs or all(type(key) is str for key in kwargs))
+    ):
+        return tuple(args), kwargs
+    for part in (args, kwargs):
+        if type(part) is Undecodable:
+            raise part.error
+    raise DecodeError("expected a list, and a dict whose keys are strings")
+
+
+def plain_chain(chain: tuple[Pid, ...]) -> list[list[Any]]:
+    return [[pid.node, pid.creation, pid.serial] for pid in chain]
+
+
+def chain_of(plain: list[Any]) -> tuple[Pid, ...]:
+    """The inverse of `plain_chain`. Raises `DecodeError`."""
+    if len(plain) > CHAIN_LIMIT:
         raise DecodeError(f"invalid chain of calls: expected a list of at most {CHAIN_LIMIT} pids")
-    return tuple(_pid(part) for part in value)
+    return tuple(map(_pid, plain))
 
 
 def _pid(value: object) -> Pid:
     match value:
-        case [str(node), int(creation), int(serial)]:
+        case [str(node), int(creation), int(serial)] if (
+            0 <= creation < NUMBER_LIMIT and 0 <= serial < NUMBER_LIMIT
+        ):
             return Pid(node, creation, serial)
     raise DecodeError("invalid pid: expected [node, creation, serial]")

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from quorate.core.errors import ConfigError
+from quorate.core.lanes.rate import Rate
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -30,9 +31,12 @@ class LinkConfig:
     forget_s: float = 3600.0  # before an absent peer that only other nodes have named is not dialled any more
     client_idle_s: float = 60.0  # without a request, before a command-line client is disconnected
     control_frame_limit_bytes: int = 4 * MIB  # voters need more than 3 MiB
-    signal_frame_limit_bytes: int = 16 * MIB
+    message_limit_bytes: int = 1024 * MIB  # of a message between processes; the lower one of two nodes counts
     control_buffer_bytes: int = 16 * MIB  # send queue of the control lane; if it is full, frames are dropped
-    signal_buffer_bytes: int = 32 * MIB  # send queue of the signal lane; if it is full, senders get `Busy`
+    high_water_bytes: int = 4 * MIB  # in the send queue of the signal lane, from which on senders wait ...
+    low_water_bytes: int = 1 * MIB  # ... until it is down to this
+    signal_rate: Rate | None = None  # to each peer; signals beyond it wait in the send queue
+    control_rate: Rate | None = None  # to each peer; large frames beyond it are dropped, and sent again later
     handshakes_limit: int = 128  # accepted connections in their handshake; one more replaces the oldest
     clients_limit: int = 64  # command-line clients connected at the same time
     listen_host: str | None = None  # address to listen on, if not the host of the node's name: "0.0.0.0"
@@ -60,12 +64,21 @@ class LinkConfig:
         ):
             if getattr(self, name) <= 0:
                 raise ConfigError(f"{name} must be over 0, not {getattr(self, name)}")
-        for name in ("control_frame_limit_bytes", "signal_frame_limit_bytes"):
+        for name in ("control_frame_limit_bytes", "message_limit_bytes"):
             if not KIB <= getattr(self, name) < 2**31:
                 raise ConfigError(f"{name} must be from 1024 to 2^31 - 1, not {getattr(self, name)}")
-        for name in ("control_buffer_bytes", "signal_buffer_bytes", "handshakes_limit", "clients_limit"):
+        for name in ("control_buffer_bytes", "high_water_bytes", "handshakes_limit", "clients_limit"):
             if getattr(self, name) < 1:
                 raise ConfigError(f"{name} must be 1 or more, not {getattr(self, name)}")
+        if not 0 <= self.low_water_bytes < self.high_water_bytes:
+            raise ConfigError(
+                f"low_water_bytes ({self.low_water_bytes}) must be 0 or more, and under high_water_bytes ({self.high_water_bytes})"
+            )
+        for name in ("signal_rate", "control_rate"):
+            if not isinstance(getattr(self, name), Rate | None):
+                raise ConfigError(
+                    f"{name} must be a Rate, such as Rate(bytes_per_s=1e6), not {getattr(self, name)!r:.100}"
+                )
 
     @classmethod
     def local(cls) -> Self:

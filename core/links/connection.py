@@ -6,7 +6,7 @@ Frames are parsed only after the handshake has succeeded. After `close` or `abor
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, cast
 
@@ -17,7 +17,6 @@ from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser
 
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
 _CHUNK_BYTES = 256 * 1024  # a write to the transport exceeds this by at most one frame
-_FRAMES_AT_ONCE = 16  # delivered between two looks at the clock
 
 
 @dataclass(slots=True)
@@ -34,8 +33,7 @@ class LinkCounters:
     frames_received: int = 0
     bytes_sent: int = 0
     bytes_received: int = 0
-    dropped: int = 0  # frames that were not sent because the send queue of the control lane was full
-    busy: int = 0  # signals that were refused with `Busy` because the send queue of the signal lane was full
+    dropped: int = 0  # frames that were not sent because the control lane was full, or over its rate
     writes: int = 0  # calls of `transport.write`; frames_sent / writes shows how well frames are batched
     listener_errors: int = 0  # exceptions from the listener or a handler; each is logged
 
@@ -82,6 +80,8 @@ class Connection(asyncio.Protocol):
         self.handshake = handshake
         self.heard = False  # data arrived since the link last set this to False
         self.paused = False  # the transport's write buffer is full
+        self.on_writable: Callable[[], object] = lambda: None  # called when it has room again
+        self.bytes_sent = self.bytes_received = 0
         self._owner = owner
         self._clock = clock
         self._counters = counters
@@ -90,6 +90,7 @@ class Connection(asyncio.Protocol):
         self._timer: Timer | None = None
         self._sink: FrameSink | None = None
         self._parser: FrameParser | None = None
+        self._frames_at_once = 1
         self._held: list[bytes] = []
         self._unparsed: deque[bytes] = deque()
         self._undelivered: Iterator[tuple[int, bytes]] | None = None  # for the next turns of the event loop
@@ -101,7 +102,6 @@ class Connection(asyncio.Protocol):
         self._closing = False
         self._lost = False
         self._reason = ""
-        self._drained: list[asyncio.Future[None]] = []
 
     # -- asyncio.Protocol ----------------------------------------------------------------------------------
 
@@ -117,6 +117,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.heard = True
+        self.bytes_received += len(data)
         self._counters.bytes_received += len(data)
         if self._closing:
             return
@@ -147,11 +148,10 @@ class Connection(asyncio.Protocol):
         reason = self._reason or "the connection was closed"
         if not was_closing:
             self._handshake_events(self.handshake.eof(), even_closing=True)
-        self._wake_drained()
         self._forget_output()
         if self._sink is not None and not was_closing:
             self._sink.lane_over(self, reason)
-        self._sink = None
+        self._sink, self.on_writable = None, lambda: None
         self._owner.connection_closed(self, reason)
 
     def pause_writing(self) -> None:
@@ -159,7 +159,8 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.paused = False
-        self._flush()
+        self.flush()
+        self.on_writable()
 
     # -- the handshake -------------------------------------------------------------------------------------
 
@@ -205,8 +206,9 @@ class Connection(asyncio.Protocol):
 
     # -- frames --------------------------------------------------------------------------------------------
 
-    def attach(self, sink: FrameSink, *, frame_limit_bytes: int) -> None:
-        """Deliver frames to `sink`, beginning with those that have already arrived."""
+    def attach(self, sink: FrameSink, *, frame_limit_bytes: int, frames_at_once: int = 16) -> None:
+        """Deliver frames to `sink`, beginning with those that have already arrived. A turn of the loop ends only after `frames_at_once`."""
+        self._frames_at_once = frames_at_once
         self._sink = sink
         self._parser = FrameParser(frame_limit_bytes)
         held, self._held = self._held, []
@@ -218,19 +220,22 @@ class Connection(asyncio.Protocol):
 
     def send(self, channel: int, payload: bytes | memoryview) -> None:
         """Queue a frame. It is written in this turn of the event loop, unless the transport's buffer is full."""
+        self.put(channel, (payload,), len(payload))
+        if not self._flushing and not self.paused and not self._closing:
+            self._flushing = True
+            asyncio.get_running_loop().call_soon(self.flush)
+
+    def put(self, channel: int, pieces: Sequence[bytes | memoryview], size: int) -> None:
+        """Queue a frame whose payload has these pieces. The caller has to `flush` afterwards."""
         if self._closing:
             return
         self._counters.frames_sent += 1
-        self._out.append(HEADER.pack(len(payload), channel))
-        self._out.append(payload)
-        size = HEADER_BYTES + len(payload)
-        self._out_bytes += size
-        self._chunk_bytes += size
+        self._out.append(HEADER.pack(size, channel))
+        self._out += pieces
+        self._out_bytes += HEADER_BYTES + size
+        self._chunk_bytes += HEADER_BYTES + size
         if self._chunk_bytes >= _CHUNK_BYTES:
-            self._seal()
-        if not self._flushing and not self.paused:
-            self._flushing = True
-            asyncio.get_running_loop().call_soon(self._flush)
+            self.flush()
 
     @property
     def queued_bytes(self) -> int:
@@ -243,13 +248,6 @@ class Connection(asyncio.Protocol):
         if self._transport is None or self._transport.is_closing():
             return 0
         return self._transport.get_write_buffer_size()
-
-    async def drained(self, level_bytes: int) -> None:
-        """Return when at most `level_bytes` are queued, or the connection is closed."""
-        while not self._closing and self._out_bytes > level_bytes:
-            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._drained.append(waiter)
-            await waiter
 
     def _parse(self, data: bytes) -> None:
         self._unparsed.append(data)
@@ -274,7 +272,7 @@ class Connection(asyncio.Protocol):
             sink.frame(self, channel, payload)
             if self._closing:
                 return
-            if count % _FRAMES_AT_ONCE == 0 and self._clock.monotonic() > ends_at:
+            if count % self._frames_at_once == 0 and self._clock.monotonic() > ends_at:
                 self._undelivered = frames
                 asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
                 return
@@ -294,7 +292,8 @@ class Connection(asyncio.Protocol):
         if self._undelivered is None and self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Write what is queued, as far as the transport takes it."""
         self._flushing = False
         if self._out:
             self._seal()
@@ -302,7 +301,6 @@ class Connection(asyncio.Protocol):
             if self._transport.is_closing():
                 return
             self._write(self._chunks.popleft())
-        self._wake_drained()
 
     def _seal(self) -> None:
         """Join the queued frames into one chunk, so that a million small frames do not wait as two million objects."""
@@ -313,6 +311,7 @@ class Connection(asyncio.Protocol):
     def _write(self, data: bytes) -> None:
         assert self._transport is not None
         self._out_bytes -= len(data)
+        self.bytes_sent += len(data)
         self._counters.writes += 1
         self._counters.bytes_sent += len(data)
         self._transport.write(data)
@@ -321,12 +320,6 @@ class Connection(asyncio.Protocol):
         self._out.clear()
         self._chunks.clear()
         self._out_bytes = self._chunk_bytes = 0
-
-    def _wake_drained(self) -> None:
-        waiters, self._drained = self._drained, []
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
 
     # -- closing -------------------------------------------------------------------------------------------
 
@@ -369,4 +362,3 @@ class Connection(asyncio.Protocol):
         self._reason = self._reason or reason
         self._stop_timer()
         self._held.clear()
-        self._wake_drained()

@@ -47,7 +47,7 @@ class Endpoint:
             run=self.run,
             features=self.features,
             control_limit_bytes=self.config.control_frame_limit_bytes,
-            signal_limit_bytes=self.config.signal_frame_limit_bytes,
+            signal_limit_bytes=self.config.message_limit_bytes,
             token=token,
             attempt=attempt,
             lost=lost,

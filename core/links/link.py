@@ -6,24 +6,29 @@ both lanes, because a firewall may drop only the quieter one.
 
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Protocol
 
 from quorate.core.authentication.ident import Ident
-from quorate.core.errors import Busy, DecodeError, TooLarge
+from quorate.core.errors import DecodeError, TooLarge
+from quorate.core.lanes.fragments import Assembly
+from quorate.core.lanes.rate import Rate, Throttle
+from quorate.core.lanes.send_queue import Outgoing
+from quorate.core.lanes.signal_lane import RESERVE_BYTES, AwaitedLane
+from quorate.core.lanes.signal_sender import SenderCounters, SignalSender
+from quorate.core.lanes.stats import LaneStats, LinkStats
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.values.address import Address
-from quorate.core.values.frames import Channel, Internal, Lane
+from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, WhenFull
 
 from .config import LinkConfig
 from .connection import Connection, LinkCounters
 from .heartbeat import Heartbeat, HeartbeatAction
-from .signal_lane import AwaitedLane
 
 log = logging.getLogger("quorate.links")
 
 PROBE_BYTES = 8
-OWED_LIMIT_BYTES = 64 * 1024 * 1024  # beyond a full send queue, for signals that must not be refused
+UNCAPPED_BYTES = 1024  # frames on the control lane up to this size pass any cap on its rate
 UNNEEDED = "neither node needs it"
 _REASON_LIMIT_BYTES = 512
 _SIGNALS = Channel.SIGNALS.value
@@ -91,7 +96,12 @@ class Link:
         self._config = config
         self._counters = counters
         self._control_limit = min(config.control_frame_limit_bytes, ident.control_limit_bytes)
-        self._signal_limit = min(config.signal_frame_limit_bytes, ident.signal_limit_bytes)
+        self._control_counters = SenderCounters()
+        self._control_throttle: Throttle | None = None
+        limit_bytes = min(config.message_limit_bytes, ident.signal_limit_bytes)
+        self.signals = SignalSender(peer.name, self._signals, clock, config, limit_bytes, self.fail)
+        self._signals.on_writable = self.signals.write
+        self._assembly = Assembly(config.message_limit_bytes)
         now = clock.monotonic()
         self._hearts = {
             lane: Heartbeat(config.heartbeat_s, config.heartbeat_timeout_s, now)
@@ -103,7 +113,7 @@ class Link:
         self._probes: dict[bytes, Callable[[], None]] = {}
         self._peer_reason: str | None = None  # why the peer is closing the link; None: it is not
         self._finished: set[Connection] = set()  # lanes on which the closing peer has sent everything
-        self._sent = self._received = 0  # signals
+        self._received = 0  # frames that have completed signals
         self._waiting: AwaitedLane | None = None  # signals, while the peer is asked whether it needs the link
         self._used = (0, now)  # how many signals there were at the last look, and when there were fewer
         self.made_at = now
@@ -120,7 +130,9 @@ class Link:
         self._timer = self._clock.call_later(self._config.heartbeat_s, self._tick)
         self._control.attach(self, frame_limit_bytes=self._config.control_frame_limit_bytes)
         if not self.over:
-            self._signals.attach(self, frame_limit_bytes=self._config.signal_frame_limit_bytes)
+            self._signals.attach(
+                self, frame_limit_bytes=min(FRAME_BYTES, self._config.message_limit_bytes), frames_at_once=1
+            )
 
     # -- sending -------------------------------------------------------------------------------------------
 
@@ -128,50 +140,52 @@ class Link:
         """See `Links.send`."""
         if self.over or self._peer_reason is not None:
             return False
-        if channel == _SIGNALS:
-            self.send_signal(payload)
-            return True
         size = len(payload)
+        if channel == _SIGNALS:
+            self.signals.send(Outgoing(payload, size, alone=True), WhenFull.REFUSE)
+            return True
         if size > self._control_limit:
-            raise self._too_large(f"message on the {channel.name} channel", size, self._control_limit)
-        if self._control.queued_bytes >= self._config.control_buffer_bytes:
+            raise TooLarge(
+                f"The message on the {channel.name} channel to {self.peer.name} has {size} bytes, over the limit of "
+                f"{self._control_limit}, so it was not sent.",
+                size_bytes=size,
+                limit_bytes=self._control_limit,
+            )
+        if self._control.queued_bytes >= self._config.control_buffer_bytes or not self._within_rate(size):
             self._counters.dropped += 1
+            self._control_counters.refused += 1
             return False
+        self._control_counters.messages_sent += 1
         self._control.send(channel, payload)
         return True
 
-    def send_signal(self, payload: bytes, *, queue_if_busy: bool = False) -> None:
-        """Send a frame on the signal lane. Frames keep their order.
+    def _within_rate(self, size: int) -> bool:
+        """Whether the control lane may send a frame. Small ones always pass, because heartbeats and keepalives must not wait."""
+        if self._control_throttle is None or size <= UNCAPPED_BYTES:
+            return True
+        now = self._clock.monotonic()
+        if self._control_throttle.wait_s(now):
+            return False
+        self._control_throttle.sent(now, size, 1)
+        return True
 
-        Raises `TooLarge`, and `Busy` if the send queue is full. With `queue_if_busy` the frame is queued even then,
-        because an exit signal or a reply must be neither lost nor overtaken. If the queue grows by another
-        `OWED_LIMIT_BYTES`, the link is closed.
-        """
-        if self.over or self._peer_reason is not None or self._waiting is not None:
-            if self._waiting is not None:
-                self._waiting.send_signal(payload, queue_if_busy=queue_if_busy)
-            return
-        size, signals, room = len(payload), self._signals, self._config.signal_buffer_bytes
-        if size > self._signal_limit:
-            raise self._too_large("signal", size, self._signal_limit)
-        if signals.queued_bytes >= room:
-            if not queue_if_busy:
-                self._counters.busy += 1
-                raise Busy(
-                    f"The send queue to {self.peer.name} is full ({signals.queued_bytes} bytes), so the message was not "
-                    "sent. Wait for it to drain, then retry."
-                )
-            if signals.queued_bytes >= room + OWED_LIMIT_BYTES:
-                reason = f"the peer does not keep up: {signals.queued_bytes} bytes of signals are queued"
-                signals.abort(reason)  # to close it would copy all of them to the transport
-                self.fail(reason)
-                return
-        self._sent += 1
-        signals.send(_SIGNALS, payload)
+    def limit_rate(self, lane: Lane, rate: Rate | None) -> None:
+        if lane is Lane.SIGNALS:
+            self.signals.limit_rate(rate)
+        else:
+            self._control_throttle = None if rate is None else Throttle(rate)
 
-    async def drained(self) -> None:
-        """Return when the send queue of the signal lane has room again, or the link is lost."""
-        await self._signals.drained(self._config.signal_buffer_bytes // 4)
+    def stats(self) -> LinkStats:
+        def of(connection: Connection, counters: SenderCounters, queued_bytes: int) -> LaneStats:
+            queued_bytes += connection.queued_bytes + connection.transport_bytes
+            return LaneStats(
+                connection.bytes_sent, connection.bytes_received, queued_bytes, **asdict(counters)
+            )
+
+        return LinkStats(
+            of(self._control, self._control_counters, 0),
+            of(self._signals, self.signals.counters, self.signals.queued_bytes),
+        )
 
     def send_names(self, payload: bytes) -> None:
         if self._peer_reason is None:
@@ -183,13 +197,6 @@ class Link:
         self._probes[token] = answered
         self._control.send(Internal.PROBE, token)
 
-    def _too_large(self, what: str, size: int, limit: int) -> TooLarge:
-        return TooLarge(
-            f"The {what} to {self.peer.name} has {size} bytes, over the limit of {limit}, so it was not sent.",
-            size_bytes=size,
-            limit_bytes=limit,
-        )
-
     # -- a link that nobody needs --------------------------------------------------------------------------
 
     def retire_if_idle(self) -> None:
@@ -198,8 +205,8 @@ class Link:
         Signals wait until it has replied. It closes the link only if it has received all signals of this node, and this
         node all of its own. So nothing is lost: what waits here is sent over a new link.
         """
-        now, signals = self._clock.monotonic(), self._sent + self._received
-        if signals != self._used[0]:
+        now, signals = self._clock.monotonic(), self.signals.completed + self._received
+        if signals != self._used[0] or self.signals.queued_bytes or len(self._assembly):
             self._used = signals, now
         elif (
             now - self._used[1] >= self._config.idle_s
@@ -207,6 +214,7 @@ class Link:
             and not self._owner.needs(self)
         ):
             self._waiting = AwaitedLane(self.peer.name, self._config)
+            self.signals.divert(self._waiting)
             self._signals.send(Internal.UNNEEDED, self._received.to_bytes(8, "big"))
 
     def unsent(self) -> AwaitedLane | None:
@@ -214,17 +222,22 @@ class Link:
         return self._waiting if self._peer_reason == UNNEEDED and self._waiting else None
 
     def _unneeded(self, payload: bytes) -> None:
-        waits = self._waiting is not None and len(self._waiting)
-        if int.from_bytes(payload, "big") == self._sent and not waits and not self._owner.needs(self):
+        waits = self.signals.queued_bytes or (self._waiting is not None and len(self._waiting))
+        if (
+            int.from_bytes(payload, "big") == self.signals.completed
+            and not waits
+            and not self._owner.needs(self)
+        ):
             self.fail(UNNEEDED)
         else:
             self._signals.send(Internal.NEEDED, b"")
 
     def _needed(self) -> None:
-        self._used = self._sent + self._received, self._clock.monotonic()
+        self._used = self.signals.completed + self._received, self._clock.monotonic()
         waiting, self._waiting = self._waiting, None
+        self.signals.divert(None)
         if waiting is not None:
-            waiting.linked(self)
+            waiting.linked(self.signals)
 
     # -- frames --------------------------------------------------------------------------------------------
 
@@ -236,6 +249,19 @@ class Link:
             self.fail(f"the peer sent a frame of channel {known.name} on the wrong lane")
         else:
             self._handle(known, payload)
+
+    def _fragment(self, channel: int, payload: bytes) -> None:
+        try:
+            if channel == Internal.BEGIN:
+                self._assembly.begin(payload)
+                return
+            whole = self._assembly.add(payload)
+        except DecodeError as error:
+            log.error("%s sent an invalid fragment, so the link is closed: %s", self.peer.name, error)
+            self.fail(f"the peer sent an invalid fragment: {error}")
+            return
+        if whole is not None:
+            self._handle(Channel.SIGNALS, whole)
 
     def _handle(self, channel: Channel, payload: bytes) -> None:
         """Pass a frame to the handler of its channel. An unexpected exception there does not close the link."""
@@ -264,7 +290,9 @@ class Link:
 
     def _internal(self, connection: Connection, channel: int, payload: bytes) -> None:
         """Handle a frame of the link itself. Ignore HEARTBEAT, and channels that only later versions know."""
-        if channel == Internal.PROBE and len(payload) == PROBE_BYTES:
+        if channel in (Internal.FRAGMENT, Internal.BEGIN) and connection is self._signals:
+            self._fragment(channel, payload)
+        elif channel == Internal.PROBE and len(payload) == PROBE_BYTES:
             connection.send(Internal.PROBE_REPLY, payload)
         elif channel == Internal.PROBE_REPLY:
             answered = self._probes.pop(payload, None)
@@ -278,6 +306,7 @@ class Link:
             self._needed()
         elif channel == Internal.CLOSING:
             self._peer_reason = payload[:_REASON_LIMIT_BYTES].decode("utf-8", "replace")
+            self.signals.stop()
             self._finish(connection)
 
     def lane_over(self, connection: Connection, reason: str) -> None:
@@ -323,9 +352,9 @@ class Link:
         self._timer = self._clock.call_later(self._config.heartbeat_s, self._tick)
 
     def _stalled(self, lane: Lane, connection: Connection, now: float) -> bool:
-        waiting = connection.transport_bytes
-        if waiting != self._stalled_bytes[lane]:
-            self._stalled_bytes[lane] = waiting
+        written = connection.bytes_sent - connection.transport_bytes
+        if written != self._stalled_bytes[lane]:
+            self._stalled_bytes[lane] = written
             self._stalled_since[lane] = now
         return now - self._stalled_since[lane] >= self._config.stall_s
 
@@ -344,6 +373,9 @@ class Link:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self._assembly.clear()
+        # All of it is copied to the transport now, so after an error, only a little is.
+        self.signals.stop(self._config.high_water_bytes + (0 if report else RESERVE_BYTES))
         if tell:
             for connection in (self._control, self._signals):
                 connection.send(Internal.CLOSING, reason.encode()[:_REASON_LIMIT_BYTES])

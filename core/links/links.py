@@ -22,10 +22,13 @@ from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
 from quorate.core.discovery.discovery import Discovery
 from quorate.core.errors import ConfigError, DecodeError, LinkError
+from quorate.core.lanes.rate import Rate
+from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
+from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.address import NodeName, is_loopback, parse_seed
-from quorate.core.values.frames import Channel
+from quorate.core.values.frames import Channel, Lane
 from quorate.core.values.packing import pack, unpack
 
 from .acceptor import Acceptor
@@ -35,7 +38,6 @@ from .dialer import Dialer
 from .endpoint import Endpoint
 from .link import Handler, Link, Peer
 from .peer_table import PeerEntry, PeerTable
-from .signal_lane import AwaitedLane, SignalLane
 
 log = logging.getLogger("quorate.links")
 
@@ -132,6 +134,7 @@ class Links:
         self._timer: Timer | None = None
         self._unwanted: set[str] = set()
         self._awaited: dict[str, AwaitedLane] = {}  # by peer: signals that wait for a link
+        self._rates: dict[tuple[str, Lane], Rate | None] = {}  # that replace those of the config
         self._last_link_number = 0
         self._stopping = False
         self._server: Server | None = None
@@ -267,6 +270,15 @@ class Links:
             return False
         return entry.link.send(channel, payload)
 
+    def limit_rate(self, peer: str, lane: Lane, rate: Rate | None) -> None:
+        """See `Node.limit_rate`."""
+        self._rates[peer, lane] = rate
+        if (entry := self._peers.get(peer)) is not None and entry.link is not None:
+            entry.link.limit_rate(lane, rate)
+
+    def stats(self) -> dict[str, LinkStats]:
+        return {link.peer.name: link.stats() for link in self._peers.links()}
+
     def connect(self, peer_name: str) -> None:
         """Dial this peer now, and again whenever it is not linked. Undoes `disconnect`.
 
@@ -361,14 +373,19 @@ class Links:
             endpoint.config,
             endpoint.counters,
         )
+        for lane, rate in (
+            (Lane.CONTROL, endpoint.config.control_rate),
+            (Lane.SIGNALS, endpoint.config.signal_rate),
+        ):
+            link.limit_rate(lane, self._rates.get((peer.name, lane), rate))
         self._peers.mark_up(entry, link)
         endpoint.counters.links_made += 1
         self._dialing.linked(peer)
         log.info("%s: link to %s is up (creation %d)", self.name, peer.name, peer.creation)
         awaited = self._awaited.pop(peer.name, None)
         if awaited is not None:
-            awaited.linked(link)
-        self._notify("link_up", self._listener.link_up, peer, link)
+            awaited.linked(link.signals)
+        self._notify("link_up", self._listener.link_up, peer, link.signals)
         self._introduce(link)
         link.start()
 

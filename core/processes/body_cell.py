@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.core.errors import NotCallable
 from quorate.core.processes.cell import NOTHING
 from quorate.core.runtime.timers import check_delay
-from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, CallContext
 from quorate.core.scheduling.task_driver import Steps, TaskDriver
 from quorate.core.values.match import matches
 from quorate.core.values.pid import CANCELLED, NORMAL, Exit, Pid
@@ -34,6 +34,7 @@ class BodyCell(Cell):
 
     def begin(self, steps: Steps) -> None:
         self.context.run(CALL_CONTEXT.set, CallContext((self.pid,)))
+        self.context.run(CURRENT_PID.set, self.pid)
         self.driver = TaskDriver(self.kernel.scheduler, self, steps, self.context, self.label)
 
     # -- the mailbox ---------------------------------------------------------------------------------------
@@ -52,6 +53,9 @@ class BodyCell(Cell):
                 return
             if self._waiter is not None and not self._waiter.done():
                 self._waiter.set_result(None)
+
+    def hold_messages(self, held: bool) -> None:
+        self._quota = 0  # so that `receive` is an `await` that gives way
 
     def take_now(self) -> Any:
         """Take the first message without waiting. Returns `NOTHING` if there is none, or if `receive` is needed."""

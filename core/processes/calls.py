@@ -14,6 +14,7 @@ from quorate.core.errors import (
 )
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.timers import check_delay
+from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
 
 
@@ -92,7 +93,7 @@ class PendingCall:
         self.future = future
         self.method = method
         self.target = target
-        self.forget: Callable[[], None] | None = None  # removes a call to another node from its table
+        self.forget: Callable[[], object] | None = None  # removes a call to another node from its table
 
     def reply(self, value: object) -> None:
         if not self.future.done():
@@ -197,9 +198,19 @@ Service = Callable[[Request], object]  # calls `reply` or `fail`, now or later; 
 class Remote(Protocol):
     """Access to the processes of other nodes."""
 
-    def send(self, to: Pid | RemoteName | Alias, message: object, *, queue_if_busy: bool = False) -> None: ...
+    def send(
+        self,
+        to: Pid | RemoteName | Alias,
+        message: object,
+        when_full: WhenFull = WhenFull.WAIT,
+        sender: Pid | None = None,
+    ) -> None:
+        """Send a message. It keeps its place among those of `sender`, which by default is the process whose code runs."""
+        ...
 
-    def request(self, to: Pid | RemoteName, request: Request, *, queue_if_busy: bool = False) -> None: ...
+    def request(
+        self, to: Pid | RemoteName, request: Request, when_full: WhenFull = WhenFull.WAIT
+    ) -> None: ...
 
     def link(self, source: Pid, target: Pid) -> None: ...
 
@@ -211,7 +222,9 @@ class Remote(Protocol):
 
     def demonitor(self, ref: MonitorRef, target: Pid) -> None: ...
 
-    async def drained(self, node: str) -> None: ...
+    async def drained(self, to: Pid | RemoteName | Alias, sender: Pid | None = None) -> None:
+        """Return when the send queue may have room for another message of `sender`, or there is no link."""
+        ...
 
     def has_ended(self, target: Pid) -> bool:
         """Whether this node knows that the process is dead. It remembers the last 10,000."""

@@ -158,6 +158,26 @@ class Cell:
             return True
         return self.kernel.mailboxes.admits(self, limit, message, len(mailbox))
 
+    def wait_for_room(self) -> bool:
+        """Suspend the process from its next `await` or message on, because a send queue is full. False if it is already."""
+        suspended = self.kernel.scheduler.suspended
+        if self.state != ALIVE or self.pid in suspended:
+            return False
+        suspended[self.pid] = []
+        self.hold_messages(True)
+        return True
+
+    def room_found(self) -> None:
+        """End `wait_for_room`."""
+        for waiter in self.kernel.scheduler.suspended.pop(self.pid):
+            if not waiter.done():
+                waiter.set_result(None)
+        if self.state == ALIVE:
+            self.hold_messages(False)
+
+    def hold_messages(self, held: bool) -> None:
+        """Begin no further message while the process waits for room, or do so again."""
+
     def waiting(self) -> int:
         """The number of waiting messages."""
         return len(self.mailbox or ()) + len(self.urgent or ())
@@ -203,7 +223,7 @@ class Cell:
             kind=self.label,
             name=self.name,
             state=STATES[self.state],
-            status=self.status(),
+            status="sending" if self.pid in self.kernel.scheduler.suspended else self.status(),
             mailbox=self.waiting(),
             links=tuple(sorted(self.links or ())),
             monitors=len(self.monitors or ()),

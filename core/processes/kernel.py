@@ -17,13 +17,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from quorate.core.errors import (
-    Busy,
-    CallCycle,
-    CallError,
-    QuorateError,
-    RemoteError,
-)
+from quorate.core.errors import Busy, CallCycle, CallError, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.timers import MessageTimer
@@ -32,6 +26,7 @@ from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
 from quorate.core.values.codec import Codec
 from quorate.core.values.exports import Exports
+from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOPROC, SHUTDOWN, Alias, Down, MonitorRef, Pid, RemoteName
 from quorate.core.values.text import exception_parts, safe_repr
 
@@ -239,12 +234,16 @@ class Kernel:
     def send(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """Send a message. It is dropped if there is no such process.
 
-        Raises `Busy` if a queue is full, and `EncodeError` or `TooLarge` if the message cannot be sent to another node.
+        See `Process.send` for the errors.
         """
         cell: Cell | None
-        if type(to) is Pid and (cell := self.cells.get(to.serial)) is not None and cell.pid is to:
-            cell.accept(message)  # a fast path for the most common case
-            return
+        if type(to) is Pid:  # fast paths for the most common cases
+            if (cell := self.cells.get(to.serial)) is not None and cell.pid is to:
+                cell.accept(message)
+                return
+            if to.node != self.name:
+                self.remote.send(to, message)
+                return
         if isinstance(to, str):
             cell = self._names.get(to)
         elif type(to) not in _ADDRESSES:
@@ -264,11 +263,18 @@ class Kernel:
         if cell is not None:
             cell.accept(message)
 
+    def send_nowait(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
+        """`send`, but raise `Busy` if the send queue to another node is over its high water mark."""
+        if isinstance(to, _ADDRESSES) and to.node != self.name:
+            self.remote.send(to, message, WhenFull.REFUSE)
+        else:
+            self.send(to, message)
+
     async def send_patiently(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """`send`, but wait for room instead of raising `Busy`."""
         while True:
             try:
-                self.send(to, message)
+                self.send_nowait(to, message)
             except Busy:
                 await self._room(to)
             else:
@@ -276,7 +282,7 @@ class Kernel:
 
     async def _room(self, to: Pid | RemoteName | Alias | str) -> None:
         if not isinstance(to, str) and to.node != self.name:
-            await self.remote.drained(to.node)
+            await self.remote.drained(to)
             return
         cell: Cell | None = None
         if isinstance(to, Pid):
@@ -335,9 +341,9 @@ class Kernel:
                 else:
                     self.send(to, message)
             elif type(message) is Request:
-                self.remote.request(to, message, queue_if_busy=True)
+                self.remote.request(to, message, WhenFull.OWED)
             else:
-                self.remote.send(to, message, queue_if_busy=True)
+                self.remote.send(to, message, WhenFull.OWED)
         except QuorateError as error:
             log.warning("a message to %s was not forwarded: %s", to, error)
             if type(message) is Request:
@@ -544,7 +550,7 @@ class Kernel:
         if type(to) not in (str, *_ADDRESSES):
             raise _no_address(to, "a pid, an alias or a name")
         if not isinstance(to, str) and to.node != self.name:
-            self.codec.encode(message)
+            self.codec.encode_attached([message], [])
         act = partial(self._send_late, to, message)
         if type(to) is not Pid or to.node != self.name:
             return MessageTimer(self.clock, delay_s, act)

@@ -61,13 +61,18 @@ class Process:
         """Send a message to a pid, an alias or a name. If there is no such process, the message is dropped silently.
 
         Within a node, the object itself is passed, so do not change it afterwards. For another node, raises
-        `EncodeError` or `TooLarge` if the message cannot be sent there. Raises `Busy` if the send queue to the node
-        is full, or the receiver's mailbox (see `MailboxLimit`).
+        `EncodeError` or `TooLarge` if the message cannot be sent there. If the send queue to that node is full, the
+        process is suspended at its next `await` or message, until there is room. Raises `Busy` if it sends another 64 MiB
+        before that, or if the receiver's mailbox is full (see `MailboxLimit`).
         """
         self._cell.kernel.send(to, message)
 
+    def send_nowait(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
+        """As `send`, but raise `Busy` instead of being suspended. The message is then not sent."""
+        self._cell.kernel.send_nowait(to, message)
+
     async def send_patiently(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
-        """As `send`, but wait for room instead of raising `Busy`. Messages of other senders may be accepted earlier."""
+        """As `send_nowait`, but wait for room instead of raising `Busy`. Messages of other senders may be accepted earlier."""
         await self._cell.kernel.send_patiently(to, message)
 
     @overload

@@ -28,6 +28,15 @@ class CallContext:
 
 CALL_CONTEXT: ContextVar[CallContext | None] = ContextVar("quorate_handling", default=None)
 
+CURRENT_PID: ContextVar[Pid | None] = ContextVar("quorate_pid", default=None)
+"""The process that the running code belongs to. Unlike `CALL_CONTEXT`, it also holds for `def` methods, and for all its tasks."""
+
+
+def current_sender() -> int:
+    """The serial under which signals of the running code keep their order. 0 in plain asyncio code."""
+    pid = CURRENT_PID.get()
+    return 0 if pid is None else pid.serial
+
 
 def current_call_chain() -> tuple[Pid, ...]:
     """The processes that wait for the running code, and its own process last."""

@@ -15,6 +15,7 @@ from typing import NoReturn, Protocol
 
 from quorate.core.runtime.ports import Clock, LoopMonitor
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.values.pid import Pid
 
 log = SafeLogger("quorate.process")
 
@@ -106,6 +107,8 @@ class Scheduler:
         self._context = contextvars.copy_context()  # that of the opener of the node; processes have their own
         self.monitor: LoopMonitor = ClockMonitor(clock)
         self._turned = -math.inf  # when the last turn began
+        self.suspended: dict[Pid, list[asyncio.Future[None]]] = {}
+        """Processes that wait for room in a send queue, with the futures that their tasks wait for."""
         self.slow_reports = 0
         self.depth = 0  # of nested calls that are handled in their callers' turns
 

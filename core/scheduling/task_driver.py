@@ -22,7 +22,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, CallContext
 from quorate.core.values.text import safe_repr
 
 from .scheduler import Scheduler
@@ -245,7 +245,21 @@ class TaskDriver(Coroutine[Any, Any, None]):
         if self._steps is None:
             return self._pause()
         awaited, self._awaited = self._awaited, _NOTHING
-        return self._step(None) if awaited is _NOTHING else awaited
+        if awaited is not _NOTHING:
+            return awaited
+        if self._scheduler.suspended and (room := self._room()) is not None:
+            return room
+        return self._step(None)
+
+    def _room(self) -> "asyncio.Future[None] | None":
+        """If the process has to wait for room in a send queue, the future to wait for. Cleaning up never waits."""
+        pid = CURRENT_PID.get()
+        waiters = None if pid is None else self._scheduler.suspended.get(pid)
+        if waiters is None or self.abandoned or self.task.cancelling():
+            return None
+        waiters.append(room := self._scheduler.loop.create_future())
+        room._asyncio_future_blocking = True  # as `await room` sets it
+        return room
 
     def throw(self, kind: Any, value: Any = None, trace: Any = None) -> Any:
         error = value if isinstance(value, BaseException) else kind

@@ -78,6 +78,8 @@ class Controlled(Runnable, Protocol):
 
     def become_idle(self) -> None: ...
 
+    def drop_control(self) -> None: ...
+
     def reentrant_calls(self) -> int: ...
 
     def replaceable(self) -> bool: ...
@@ -94,6 +96,7 @@ class ProcessControl:
         "_redirect",
         "_suspended",
         "_system_tasks",
+        "_without_room",
         "dependents",
         "kept",
         "observer",
@@ -111,6 +114,7 @@ class ProcessControl:
         self._cell = cell
         self._suspended = False
         self._held = False
+        self._without_room = False
         self._lasts_s = always  # of the last gate
         self._redirect: Pid | RemoteName | None = None
         self._system_tasks: deque[SystemTask] | None = None  # even an empty deque is large
@@ -286,9 +290,16 @@ class ProcessControl:
 
     # -- for the cell --------------------------------------------------------------------------------------
 
+    def wait_for_room(self, waits: bool) -> None:
+        """See `Cell.hold_messages`."""
+        self._without_room = waits
+        if not waits:
+            self._wake()
+            self._cell.drop_control()
+
     def may_handle(self) -> bool:
         """Whether the next message may start."""
-        return not self._held and not self._suspended and self.gate_open()
+        return not (self._held or self._suspended or self._without_room) and self.gate_open()
 
     def begins(self, item: object) -> None:
         """The process starts to handle a message."""
@@ -303,6 +314,7 @@ class ProcessControl:
             self.kept
             or self._held
             or self._suspended
+            or self._without_room
             or self._cell.gate is not None
             or self._redirect is not None
             or self.observer is not None

@@ -296,6 +296,9 @@ class ServerCell(Cell):
         if self.control is not None and not self.control.has_work():
             self.control = None
 
+    def hold_messages(self, held: bool) -> None:
+        self.need_control().wait_for_room(held)
+
     def set_gate(self, gate: Gate | None) -> None:
         super().set_gate(gate)
         self.need_control()

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from quorate.core.errors import CalleeExited
 from quorate.core.processes.cell import always
 from quorate.core.processes.kernel import Kernel
-from quorate.core.scheduling.call_context import CALL_CONTEXT
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
 from quorate.core.servers.dependents import guard
 from quorate.core.values.exports import Factory
 from quorate.core.values.pid import Exit
@@ -65,7 +65,8 @@ def start(
 
 
 def _initialise(cell: ServerCell, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    if CALL_CONTEXT.get() is not None:  # (an unchanged context shares its memory with the starter's)
+    CURRENT_PID.set(cell.pid)
+    if CALL_CONTEXT.get() is not None:
         CALL_CONTEXT.set(None)
     run_init(cell.server, args, kwargs)
     cell.initialised()

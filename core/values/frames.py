@@ -8,10 +8,11 @@ chunk, and does not read payloads. It gets data only after the peer has proven t
 
 import struct
 from collections.abc import Iterator
-from enum import IntEnum
+from enum import Enum, IntEnum
 
 HEADER = struct.Struct(">IB")
 HEADER_BYTES = HEADER.size
+FRAME_BYTES = 64 * 1024  # the largest payload on the signal lane
 _LENGTH_MAX = 2**32 - 1
 
 
@@ -50,8 +51,18 @@ class Internal(IntEnum):
     CLOSING = 20  # the reason why the sender closes the link, as text
     REQUEST = 21  # from a command-line client
     REPLY = 22  # to a command-line client
-    UNNEEDED = 23  # the sender needs the link no more; the number of signals that it has received
+    UNNEEDED = 23  # the sender needs the link no more; the number of frames with signals that it has received
     NEEDED = 24  # the sender of UNNEEDED has to keep the link
+    BEGIN = 25  # of a signal in fragments; see `lanes/fragments.py`
+    FRAGMENT = 26
+
+
+class WhenFull(Enum):
+    """What happens to a signal if the send queue is over its high water mark."""
+
+    REFUSE = "raise Busy"
+    WAIT = "queue it, and have its sender wait; raise Busy if the reserve is used up, too"
+    OWED = "queue it, because it must not be lost; close the link if twice the reserve is used up"
 
 
 def encode_frame(channel: int, payload: bytes | memoryview) -> bytes:
@@ -89,27 +100,35 @@ class FrameParser:
         """Like `feed`, but parse each frame only when it is requested. Use up the iterator before the next call."""
         if self.error is not None:
             return
-        if self._have:
-            self._have += data
-            if len(self._have) < self._need:
-                return
-            data = bytes(self._have)
-            self._have = bytearray()
         start, end = 0, len(data)
-        need = HEADER_BYTES
+        while self._have:  # first complete the frame that has begun, without copying the rest
+            missing = self._need - len(self._have)
+            self._have += memoryview(data)[start : start + missing]
+            start += missing
+            if start > end:
+                return
+            size, channel = HEADER.unpack_from(self._have)
+            if size > self.limit_bytes:
+                self._refuse(size, channel)
+                return
+            self._need = HEADER_BYTES + size
+            if len(self._have) == self._need:
+                have, self._have = self._have, bytearray()
+                yield channel, bytes(memoryview(have)[HEADER_BYTES:])
+        self._need = HEADER_BYTES
         while end - start >= HEADER_BYTES:
             size, channel = HEADER.unpack_from(data, start)
             if size > self.limit_bytes:
-                self.error = (
-                    f"a frame of {size} bytes on channel {channel} is over the limit of {self.limit_bytes}"
-                )
+                self._refuse(size, channel)
                 return
             body = start + HEADER_BYTES
             if body + size > end:
-                need = HEADER_BYTES + size
+                self._need = HEADER_BYTES + size
                 break
             start = body + size
             yield channel, data[body:start]
         if start < end:
-            self._have += data[start:] if start else data
-        self._need = need
+            self._have += memoryview(data)[start:]
+
+    def _refuse(self, size: int, channel: int) -> None:
+        self.error = f"a frame of {size} bytes on channel {channel} is over the limit of {self.limit_bytes}"

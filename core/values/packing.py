@@ -91,6 +91,8 @@ def split(data: bytes) -> list[bytes]:
             members.append(data[begin : unpacker.tell()])
     except (ValueError, RecursionError, MemoryError, msgpack.OutOfData) as error:
         raise DecodeError(f"invalid msgpack: {explain(error)}") from error
+    if unpacker.tell() != len(data):
+        raise DecodeError("invalid msgpack: extra bytes after the array")
     return members
 
 

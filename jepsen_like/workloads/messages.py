@@ -2,7 +2,8 @@
 
 What must hold: messages from one node to a process arrive in order and at most once, and only the last ones may be
 missing after a connection was lost. Each reply belongs to its call, even after earlier calls have timed out. At the
-end each monitor of a dead process has exactly one DOWN. The store is not involved.
+end each monitor of a dead process has exactly one DOWN. Some messages, calls and replies are so large that they are sent in
+fragments, and must arrive whole. The store is not involved.
 """
 
 import asyncio
@@ -25,6 +26,11 @@ QUIET_S = 8.0  # at the end, until the last messages and DOWNs have arrived and 
 SLACK_S = 5.0  # a receiver may handle a message this long after the connection that brought it was lost
 ASK_S = 0.15  # the timeout of a call
 THINK_S = 0.04  # the delay of a reply, per unit of the operation's value
+PADDING = {3: 70_000, 11: 270_000}  # bytes, by the number of a message modulo 16
+
+
+def _padding(number: int) -> bytes:
+    return bytes([number % 256]) * PADDING.get(number % 16, 0)
 
 
 class Echo(GenServer):
@@ -33,9 +39,9 @@ class Echo(GenServer):
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
 
-    async def echo(self, number: int, think_s: float) -> int:
+    async def echo(self, number: int, padding: bytes, think_s: float) -> tuple[int, bytes]:
         await sleep(self._clock, think_s)
-        return number
+        return number, padding
 
 
 @dataclass(slots=True)
@@ -91,7 +97,7 @@ class MessagesWorkload(Workload):
             for _ in range(op.value):
                 number = next(numbers)
                 context.note(place.label, "sent", None, {"to": label, "n": number})
-                place.node.send(target.actor, (place.label, number))
+                place.node.send(target.actor, (place.label, number, _padding(number)))
             if context.sim.full(op.key) not in (
                 place.node.name,
                 *place.node.nodes(),
@@ -105,11 +111,13 @@ class MessagesWorkload(Workload):
             number = next(self._questions)
             echo = place.node.ref(target.echo, Echo)
             try:
-                answer = await echo.within(ASK_S).call(Echo.echo, number, THINK_S * op.value)
+                answer, padding = await echo.within(ASK_S).call(
+                    Echo.echo, number, _padding(number), THINK_S * op.value
+                )
             except CallError as error:
                 return "info", {"error": type(error).__name__}
             self._answers += 1
-            if answer != number:
+            if answer != number or padding != _padding(number):
                 self._wrong.append(f"{node} called {op.key} with {number} and got the reply {answer}")
             return "ok", {"asked": number, "answered": answer}
 
@@ -163,10 +171,12 @@ class MessagesWorkload(Workload):
         node.on_nodes(changed)
 
     def _spawn(self, context: RunContext, name: str, node: Node) -> Pid:
-        async def actor(self: Process) -> None:
-            label = f"{name}#{self.pid.creation}:{self.pid.serial}"
+        async def actor(process: Process) -> None:
+            label = f"{name}#{process.pid.creation}:{process.pid.serial}"
             while True:
-                sender, number = await self.receive()
+                sender, number, padding = await process.receive()
+                if padding != _padding(number):
+                    self._wrong.append(f"message {number} from {sender} to {label} has arrived damaged")
                 context.note(label, "received", None, {"from": sender, "n": number})
 
         return node.spawn(actor)

@@ -26,6 +26,7 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     TooLarge,
+    WhenFull,
     start_proxy,
 )
 
@@ -161,9 +162,11 @@ class SingletonTransport:
         waiting: list[SingletonMessage | Piece] = [message]
         try:
             if queue is None:
-                self._kernel.send(to, message)
+                self._write(to, message)
                 return
-            self._kernel.codec.encode(message)  # raise `EncodeError` now, not when there is space
+            self._kernel.codec.encode_attached(
+                [message], []
+            )  # raise `EncodeError` now, not when there is space
         except Busy:
             pass
         except TooLarge:
@@ -172,6 +175,10 @@ class SingletonTransport:
             self._waiting[to.node] = queue = deque()
             self.task(self._empty(to.node, queue))
         queue.extend((to, part) for part in waiting)
+
+    def _write(self, to: Pid, message: SingletonMessage | Piece) -> None:
+        """Send as this transport, whichever process has caused it, so that all messages keep their order. Raises `Busy`."""
+        self._kernel.remote.send(to, message, WhenFull.REFUSE, self.pid)
 
     def _cut(self, message: SingletonMessage) -> list[SingletonMessage | Piece]:
         data = self._kernel.codec.encode(message, limited=False)
@@ -227,11 +234,10 @@ class SingletonTransport:
     async def _empty(self, node: str, queue: deque[tuple[Pid, SingletonMessage | Piece]]) -> None:
         """Send the waiting messages as space becomes available."""
         while queue:
-            await self._node.drained(node)
-            await asyncio.sleep(0)  # `drained` may return without waiting
+            await self._kernel.remote.drained(queue[0][0], self.pid)
             try:
                 while queue:
-                    self._kernel.send(*queue[0])
+                    self._write(*queue[0])
                     queue.popleft()
             except Busy:
                 continue

@@ -6,7 +6,7 @@ Each test runs on asyncio's loop and on uvloop; time stands still unless the tes
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -25,8 +25,10 @@ from quorate.core import (
     Runtime,
     SignalLane,
     TooLarge,
+    WhenFull,
 )
-from quorate.core.links.signal_lane import AwaitedLane
+from quorate.core.lanes.fragments import Attached
+from quorate.core.lanes.signal_lane import AwaitedLane
 from tests.support import ManualClock, SeededEntropy, turns
 
 A, B, C = "a@127.0.0.1:9101", "b@127.0.0.1:9102", "c@127.0.0.1:9103"
@@ -62,6 +64,15 @@ def run_on(loop: str, main: Callable[[], Awaitable[None]], *, hangs_s: float | N
     assert unhandled == []
 
 
+def with_attachments(payload: bytes, attachments: Sequence[bytes]) -> bytes:
+    """A signal as it arrives."""
+    if not attachments:
+        return payload
+    whole = Attached(payload)
+    whole.attachments = attachments
+    return whole
+
+
 class Wire:
     """One direction between two nodes, and what is on its way: see `SignalLane`."""
 
@@ -84,21 +95,31 @@ class Wire:
         self._full = value
         self.flush()
 
-    def send_signal(self, payload: bytes, *, queue_if_busy: bool = False) -> None:
-        if self._full and not queue_if_busy:
+    def send_signal(
+        self,
+        payload: bytes,
+        sender: int = 0,
+        receiver: int | None = None,
+        attachments: Sequence[bytes] = (),
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> bool:
+        if self._full and when_full is not WhenFull.OWED:
             raise Busy("full")
-        self.send(Channel.SIGNALS, payload)
+        self.send(Channel.SIGNALS, with_attachments(payload, attachments))
+        return False
 
     def send(self, channel: Channel, payload: bytes) -> None:
-        if len(payload) > self.limit_bytes:
+        if len(payload) + sum(map(len, getattr(payload, "attachments", ()))) > self.limit_bytes:
             raise TooLarge("a frame over the limit")
         if not self.over:
-            self.frames.append((channel, bytes(payload)))
+            self.frames.append((channel, payload))
             asyncio.get_running_loop().call_soon(self.deliver)
 
-    async def drained(self) -> None:
-        while self._full and not self.over:
-            await turns(1)
+    def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
+        if self._full and not self.over:
+            asyncio.get_running_loop().call_soon(self.when_room, sender, receiver, callback)
+        else:
+            callback()
 
     def fail(self, reason: str) -> None:
         if not self.over:

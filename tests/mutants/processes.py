@@ -125,8 +125,8 @@ SIGNALS = (
     ),
     Mutant(
         "links are not bidirectional across nodes",
-        "distribution/remote.py",
-        "        self.kernel.add_link(cell, peer.pid(signal.source))\n",
+        "distribution/incoming.py",
+        "        self._kernel.add_link(cell, peer.pid(source))\n",
         "",
         first=LINKS,
     ),
@@ -155,22 +155,22 @@ SIGNALS = (
     ),
     Mutant(
         "a link to the dead of another node is silent",
-        "distribution/remote.py",
-        "            self.exit(here, peer.pid(signal.source), NOPROC, linked=True)\n",
+        "distribution/incoming.py",
+        "            self._remote.exit(Pid(self._kernel.name, creation, to), peer.pid(source), NOPROC, linked=True)\n",
         "",
         first=PAIR,
     ),
     Mutant(
         "an unlink is not acknowledged",
-        "distribution/remote.py",
-        "        peer.post(encode(Unlinked(signal.to, signal.source, peer.creation, signal.id)))\n",
+        "distribution/incoming.py",
+        "        peer.post(to, source, [signals.UNLINKED, to, source, peer.creation, number])\n",
         "",
         first=LINKS,
     ),
     Mutant(
         "a link that crosses an unlink is made",
-        "distribution/remote.py",
-        "        if pair in peer.unlinking:\n            return  # it crossed this node's Unlink, which removes the link there\n",
+        "distribution/incoming.py",
+        "        if pair in peer.unlinking:\n            return  # it crossed this node's UNLINK, which removes the link there\n",
         "",
         first=LINKS,
     ),
@@ -183,15 +183,15 @@ SIGNALS = (
     ),
     Mutant(
         "any acknowledgement of an unlink will do",
-        "distribution/remote.py",
-        "if peer.unlinking.get(pair) == signal.id:",
-        "if pair in peer.unlinking:",
+        "distribution/incoming.py",
+        "if peer.unlinking.get((to, source)) == number:",
+        "if (to, source) in peer.unlinking:",
         first=LINKS,
     ),
     Mutant(
         "an unlink across nodes is not told",
         "distribution/remote.py",
-        "            peer.post(encode(Unlink(source.serial, target.serial, target.creation, number)))\n",
+        "            peer.post(*pair, [signals.UNLINK, *pair, target.creation, number])\n",
         "            del peer.unlinking[pair]\n",
         first=LINKS,
     ),
@@ -219,14 +219,14 @@ SIGNALS = (
     Mutant(
         "demonitor across nodes forgets nothing",
         "distribution/remote.py",
-        "peer.monitors.pop(ref.id, None) is not None",
-        "ref.id in peer.monitors",
+        "peer.monitors.pop(ref.id, None)",
+        "peer.monitors.get(ref.id)",
         first=NET,
     ),
     Mutant(
         "demonitor across nodes is not told",
         "distribution/remote.py",
-        "            peer.post(encode(Demonitor(ref.id)))\n",
+        "            peer.post(known[3], target.serial, [signals.DEMONITOR, ref.id])\n",
         "            pass\n",
         first=NET,
     ),
@@ -262,20 +262,16 @@ SIGNALS = (
     ),
     Mutant(
         "a Down across nodes says noproc",
-        "distribution/remote.py",
-        "self.kernel.codec.encode_reason(down.reason)",
-        "self.kernel.codec.encode(NOPROC)",
+        "distribution/incoming.py",
+        "self._codec.encode_reason(down.reason)",
+        "self._codec.encode(NOPROC)",
         first=PAIR,
     ),
     Mutant(
         "a message overtakes an exit",
-        "distribution/remote.py",
-        "        self.kernel.signal(\n"
-        "            self.kernel.emit_exit, peer.pid(signal.source), cell.pid, reason, bool(signal.linked)\n"
-        "        )",
-        "        self.kernel.loop.call_soon(\n"
-        "            self.kernel.emit_exit, peer.pid(signal.source), cell.pid, reason, bool(signal.linked)\n"
-        "        )",
+        "distribution/incoming.py",
+        "self._kernel.signal(self._kernel.emit_exit,",
+        "self._kernel.loop.call_soon(self._kernel.emit_exit,",
         first=PAIR,
     ),
     Mutant(
@@ -288,11 +284,8 @@ SIGNALS = (
     Mutant(
         "nobody is woken",
         "processes/body_cell.py",
-        "            if self._waiter is not None and not self._waiter.done():\n"
-        "                self._waiter.set_result(None)\n"
-        "\n"
-        "    def take_now",
-        "\n    def take_now",
+        "            if self._waiter is not None and not self._waiter.done():\n                self._waiter.set_result(None)\n\n    def hold_messages",
+        "\n    def hold_messages",
         first=ONE,
     ),
     Mutant(
@@ -326,7 +319,7 @@ SIGNALS = (
     Mutant(
         "a lost link forgets no monitors",
         "distribution/remote.py",
-        "                cell.monitored_by.pop(self._their_ref(peer, number), None)\n            yield",
+        "                cell.monitored_by.pop(peer.monitor_ref(number), None)\n            yield",
         "                pass\n            yield",
         first=CUT,
     ),
@@ -347,14 +340,14 @@ SIGNALS = (
     Mutant(
         "an exit across nodes is always a link's",
         "distribution/remote.py",
-        "encode(ExitTo(source.serial, target.serial, target.creation, int(linked), body))",
-        "encode(ExitTo(source.serial, target.serial, target.creation, 1, body))",
+        "target.creation, int(linked), body]",
+        "target.creation, 1, body]",
         first=PAIR,
     ),
     Mutant(
         "an exit of a link across nodes stays in the books",
-        "distribution/remote.py",
-        "        if signal.linked:\n            peer.links.pop((signal.to, signal.source), None)\n",
+        "distribution/incoming.py",
+        "        if linked:\n            peer.links.pop((to, source), None)\n",
         "",
         first=PAIR,
     ),

@@ -5,15 +5,16 @@ nothing else.
 """
 
 import itertools
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
-from quorate.core import Dependents, Peer, Pid, SignalLane
+from quorate.core import Dependents, Peer, Pid, SignalLane, WhenFull
 from quorate.core.distribution.peer_state import PeerState
+from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim, Registry
@@ -119,12 +120,20 @@ class Remembering:
         self._lane = lane
         self.last: bytes | None = None
 
-    def send_signal(self, payload: bytes, *, queue_if_busy: bool = False) -> None:
-        self._lane.send_signal(payload, queue_if_busy=queue_if_busy)
-        self.last = payload
+    def send_signal(
+        self,
+        payload: bytes,
+        sender: int = 0,
+        receiver: int | None = None,
+        attachments: Sequence[bytes] = (),
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> bool:
+        full = self._lane.send_signal(payload, sender, receiver, attachments, when_full)
+        self.last = self.last if attachments else payload
+        return full
 
-    async def drained(self) -> None:
-        await self._lane.drained()
+    def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
+        self._lane.when_room(sender, receiver, callback)
 
     def fail(self, reason: str) -> None:
         self._lane.fail(reason)
@@ -140,7 +149,7 @@ def duplicate_after_reconnect() -> Planted:
         before, known[peer.name] = known.get(peer.name), Remembering(lane)
         link_up(self, peer, known[peer.name], told)
         if before is not None and before.last is not None:
-            lane.send_signal(before.last, queue_if_busy=True)
+            lane.send_signal(before.last, when_full=WhenFull.OWED)
 
     return patch.object(RemoteProcesses, "link_up", again)
 
@@ -151,9 +160,9 @@ def reordered_after_reconnect() -> Iterator[None]:
     send, link_up = RemoteProcesses.send, RemoteProcesses.link_up
     kept: WeakKeyDictionary[RemoteProcesses, dict[str, list[tuple[Any, object]]]] = WeakKeyDictionary()
 
-    def keeping(self: RemoteProcesses, to: Any, message: object, *, queue_if_busy: bool = False) -> None:
+    def keeping(self: RemoteProcesses, to: Any, message: object, *rest: Any) -> None:
         if to.node in self.peers:
-            send(self, to, message, queue_if_busy=queue_if_busy)
+            send(self, to, message, *rest)
         else:
             kept.setdefault(self, {}).setdefault(to.node, []).append((to, message))
 
@@ -173,19 +182,12 @@ def reordered_after_reconnect() -> Iterator[None]:
 def late_reply_delivered() -> Planted:
     """The number of a call that was given up is used for the next one, which gets the answer to the first."""
 
-    def expect(self: RemoteProcesses, peer: PeerState, pending: PendingCall) -> int:
-        alias = next(number for number in itertools.count(1) if number not in self._calls)
-        peer.calls[alias] = pending
-        self._calls[alias] = peer
+    def add(self: PendingCalls, peer: PeerState, pending: PendingCall) -> int:
+        number = next(number for number in itertools.count(1) if number not in self._peers)
+        self.put(number, peer, pending)
+        return number
 
-        def forget() -> None:
-            if self._calls.get(alias) is peer and peer.calls.get(alias) is pending:
-                self._take(alias)
-
-        pending.forget = forget
-        return alias
-
-    return patch.object(RemoteProcesses, "_expect", expect)
+    return patch.object(PendingCalls, "add", add)
 
 
 def lost_down() -> Planted:

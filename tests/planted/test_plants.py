@@ -438,7 +438,7 @@ def two_calls_have_two_numbers() -> bool:
             remote = world.nodes[A]._remote
             for _ in range(2):
                 call = PendingCall(asyncio.get_running_loop().create_future(), "method", B)
-                numbers.append(remote._expect(remote.peers[B], call))
+                numbers.append(remote.calls.add(remote.peers[B], call))
                 assert call.forget is not None
                 call.forget()
 

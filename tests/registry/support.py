@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, ClassVar, Self, TypeVar
 
 import pytest
@@ -21,13 +21,15 @@ from quorate.core import (
     ProcessNode,
     Ref,
     Runtime,
+    WhenFull,
     reentrant,
 )
-from quorate.core.links.signal_lane import AwaitedLane
+from quorate.core.lanes.signal_lane import AwaitedLane
 from quorate.registry import Parked, Singleton, Singletons
 from quorate.registry.records.keys import encode_name
 from quorate.registry.records.singleton_records import decode_owner
 from quorate.registry.singletons.context import HostConfig
+from tests.core.nodes import with_attachments
 from tests.support import ManualClock, SeededEntropy, turns
 
 T = TypeVar("T")
@@ -155,14 +157,22 @@ class WireLane:
         self._to = to
         self._peer = end.peers[to]
 
-    def send_signal(self, payload: bytes, *, queue_if_busy: bool = False) -> None:
-        if not (queue_if_busy or self._end.room.is_set()):
+    def send_signal(
+        self,
+        payload: bytes,
+        sender: int = 0,
+        receiver: int | None = None,
+        attachments: Sequence[bytes] = (),
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> bool:
+        if not (when_full is WhenFull.OWED or self._end.room.is_set()):
             raise Busy("full")
         if self._end.peers.get(self._to) is self._peer:
-            self._end.send(self._to, Channel.SIGNALS, payload)
+            self._end.send(self._to, Channel.SIGNALS, with_attachments(payload, attachments))
+        return False
 
-    async def drained(self) -> None:
-        await self._end.room.wait()
+    def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
+        asyncio.ensure_future(self._end.room.wait()).add_done_callback(lambda _: callback())
 
     def fail(self, reason: str) -> None:
         if self._end.peers.get(self._to) is self._peer:

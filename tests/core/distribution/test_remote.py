@@ -31,7 +31,7 @@ from quorate.core import (
     ResultLost,
     pack,
 )
-from quorate.core.distribution.signals import Call, Demonitor, ExitTo, Link, Monitor, Send, encode
+from quorate.core.distribution.signals import CALL, DEMONITOR, EXIT, FAILURE, LINK, MONITOR, SEND
 from tests.core.conftest import Play
 from tests.core.nodes import B, C, World
 from tests.core.processes.test_exits import trap, wait, watch
@@ -257,7 +257,7 @@ def test_frames_that_have_been_handled_do_not_count_as_waiting(play: Play) -> No
         world.cut(a, b)
         world.join(a, b)
         waiting = a._remote._aftermaths._waiting[b.name]
-        a._remote.received(world._links[a.name].peers[b.name], encode(Demonitor(1)))
+        a._remote.received(world._links[a.name].peers[b.name], pack([DEMONITOR, 1]))
         assert waiting.held_bytes > 0
         await world.settle()
         assert b.name not in a._remote._aftermaths
@@ -380,16 +380,15 @@ def test_a_frame_for_another_life_of_the_node_reaches_nobody(play: Play) -> None
         collector = b.spawn(collect, seen)
         counter = await b.start(Counter)
         peer = world._links[b.name].peers[a.name]
-        body = a.kernel.codec.encode("x")
         serial = collector.serial
         for signal in (
-            Send(serial, 9, body),
-            ExitTo(1, serial, 9, 0, a.kernel.codec.encode("kill")),
-            Call(counter.pid.serial, 9, "", "incr", a.kernel.codec.encode_call((), {}), 0, "", 1, ()),
-            Link(1, serial, 9),
-            Monitor(5, serial, 9),
+            [SEND, serial, 9, "x"],
+            [EXIT, 1, serial, 9, 0, a.kernel.codec.encode("kill")],
+            [CALL, counter.pid.serial, 9, "", "incr", 0, "", 1, [], [], {}],
+            [LINK, 1, serial, 9],
+            [MONITOR, 5, serial, 9],
         ):
-            b._remote.received(peer, encode(signal))
+            b._remote.received(peer, pack(signal))
         await world.settle()
         assert (seen, told) == ([], [])
         assert await counter.call(Counter.value) == 0
@@ -412,19 +411,18 @@ def test_a_frame_for_another_life_of_the_node_reaches_nobody(play: Play) -> None
         pack(7),
         pack([]),
         pack(["send"]),
-        pack([99]),
-        pack([0, 1]),
         pack([1, 1]),
-        pack([1, 1, 1, b"x", 1]),
+        b"\xdc\x01\x01" + pack([12, 1]) * 257,
+        b"\xdc\x00\x02" + pack([12, 1]) + pack(7),
         pack([1, "1", 1, b"x"]),
         pack([1, True, 1, b"x"]),
-        pack([1, -1, 1, b"x"]),
-        pack([1, 2**63, 1, b"x"]),
+        pack([8, -1, 1, 1]),
+        pack([8, 2**63, 1, 1]),
         pack([2, b"name", b"x"]),
-        pack([4, 1, 1, "", "incr", b"", 1, "", 1, [["a", 1]]]),
-        pack([4, 1, 1, "", "incr", b"", 1, "", 1, [[]] * 2000]),
+        pack([4, 1, 1, "", "incr", 1, "", 1, [["a", 1]], [], {}]),
+        pack([4, 1, 1, "", "incr", 1, "", 1, [[]] * 2000, [], {}]),
         pack([1, 1, 1, b"x"]) + b"more",
-        pack([5, 1, 1, 77, b"\xc0"]),
+        pack([FAILURE, 1, 1, 77, b"\xc0"]),
     ],
 )
 def test_a_frame_that_is_no_signal_ends_the_link_and_nothing_else(
@@ -434,9 +432,9 @@ def test_a_frame_that_is_no_signal_ends_the_link_and_nothing_else(
         ref = await b.start(Counter)
         call = asyncio.create_task(a.ref(ref.pid, Counter).call(Counter.hang))
         await world.settle()
-        alias = next(iter(a._remote._calls))
-        if frame == pack([5, 1, 1, 77, b"\xc0"]):
-            bad = pack([5, alias, 1, 77, b"\xc0"])
+        alias = next(iter(a._remote.peers[b.name].calls))
+        if frame == pack([FAILURE, 1, 1, 77, b"\xc0"]):
+            bad = pack([FAILURE, alias, 1, 77, b"\xc0"])
             a._remote.received(world._links[a.name].peers[b.name], bad)
         else:
             b._remote.received(world._links[b.name].peers[a.name], frame)
@@ -450,6 +448,24 @@ def test_a_frame_that_is_no_signal_ends_the_link_and_nothing_else(
     play.two(main)
 
 
+def test_what_a_later_version_adds_is_ignored_and_the_rest_of_the_batch_arrives(play: Play) -> None:
+    async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
+        seen: list[Any] = []
+        to, unknown = b.spawn(collect, seen).serial, b"\xc7\x00\x63"
+        batch = [
+            pack([99, "a later signal"]),
+            pack([SEND, to, 1, "first", "a later field"]),
+            pack([SEND, to, 1, None])[:-1] + unknown,
+            pack([SEND, to, 1, "second", None])[:-1] + unknown,
+            pack([SEND, to, 1, "third"]),
+        ]
+        b._remote.received(world._links[b.name].peers[a.name], b"\xdc\x00\x05" + b"".join(batch))
+        await world.settle()
+        assert (seen, b.nodes()) == (["first", "second", "third"], [a.name])
+
+    play.two(main)
+
+
 def test_the_number_of_a_call_cannot_be_guessed_from_those_of_others(play: Play) -> None:
     """Otherwise, a third node could reply to calls to another node."""
 
@@ -457,7 +473,7 @@ def test_the_number_of_a_call_cannot_be_guessed_from_those_of_others(play: Play)
         ref = await b.start(Counter)
         calls = [asyncio.create_task(a.ref(ref.pid, Counter).call(Counter.hang)) for _ in range(100)]
         await world.settle()
-        numbers = sorted(a._remote._calls)
+        numbers = sorted(a._remote.peers[b.name].calls)
         gaps = [after - before for before, after in pairwise(numbers)]
         assert len(numbers) == 100 and min(gaps) > 2**32 and 2**62 < numbers[-1] < 2**63
         for call in calls:

@@ -1,7 +1,6 @@
 """Each signal can be encoded and decoded, and all other input is rejected."""
 
 import contextlib
-import dataclasses
 from typing import Any
 
 import pytest
@@ -26,69 +25,50 @@ from quorate.core import (
     encode_error,
     encode_value,
     pack,
-    unpack,
 )
 from quorate.core.distribution import call_results, signals
 
 numbers = st.integers(0, 2**63 - 1)
-pids = st.builds(Pid, st.text(max_size=20), numbers, numbers)
-KINDS = [
-    kind
-    for kind in vars(signals).values()
-    if isinstance(kind, type) and issubclass(kind, signals.Signal) and kind is not signals.Signal
-]
+FIELDS: dict[type, st.SearchStrategy[Any]] = {
+    int: numbers,
+    str: st.text(max_size=30),
+    bytes: st.binary(max_size=30),
+    list: st.lists(st.tuples(st.text(max_size=20), numbers, numbers).map(list), max_size=4),
+}
+any_signal = st.one_of(
+    [
+        st.tuples(st.just(op), *[FIELDS[kind] for kind in types], *[st.text(max_size=5)] * values).map(list)
+        for op, (types, values) in signals.SHAPES.items()
+    ]
+)
 
 
-def field_values(kind: Any) -> st.SearchStrategy[Any]:
-    if kind is int:
-        return numbers
-    if kind is str:
-        return st.text(max_size=30)
-    return st.binary(max_size=30) if kind is bytes else st.lists(pids, max_size=4).map(tuple)
+def decoded(frame: bytes) -> list[list[Any] | None]:
+    return [signals.fields_of(signal) for signal in signals.decode(CODEC, frame)]
 
 
-def any_signal() -> st.SearchStrategy[signals.Signal]:
-    return st.one_of(
-        *(
-            st.builds(kind, *(field_values(field.type) for field in dataclasses.fields(kind)))
-            for kind in KINDS
-        )
-    )
+@given(st.lists(any_signal, min_size=1, max_size=3))
+def test_signals_come_back_as_they_were(some: list[list[Any]]) -> None:
+    batch = b"\xdc" + len(some).to_bytes(2) + b"".join(map(pack, some))
+    assert decoded(batch) == [signal[1:] for signal in some]
+    assert decoded(pack([*some[0], "a later field"])) == [some[0][1:]]
 
 
-def test_each_signal_has_a_number_of_its_own() -> None:
-    assert len({kind.op for kind in KINDS}) == len(KINDS) == 14
-
-
-@given(any_signal())
-def test_a_signal_comes_back_as_it_was(signal: signals.Signal) -> None:
-    assert signals.decode(signals.encode(signal)) == signal
-    assert signals.decode(memoryview(signals.encode(signal))) == signal
-
-
-@given(any_signal(), st.data())
-def test_a_spoiled_signal_is_a_signal_or_a_decode_error(signal: signals.Signal, data: st.DataObject) -> None:
-    frame = bytearray(signals.encode(signal))
+@given(any_signal, st.data())
+def test_a_spoiled_signal_is_a_signal_or_a_decode_error(signal: list[Any], data: st.DataObject) -> None:
+    frame = bytearray(pack(signal))
     frame[data.draw(st.integers(0, len(frame) - 1))] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, len(frame)))
     for spoiled in (bytes(frame), bytes(frame[:cut])):
         with contextlib.suppress(DecodeError):
-            assert isinstance(signals.decode(spoiled), signals.Signal)
+            decoded(spoiled)
 
 
-@given(
-    any_signal(),
-    st.integers(0, 12),
-    st.one_of(st.none(), st.booleans(), st.floats(), st.just([]), st.just(-1)),
-)
-def test_a_field_of_another_type_is_a_decode_error(signal: signals.Signal, index: int, wrong: Any) -> None:
-    fields = unpack(signals.encode(signal))
-    index = index % (len(fields) - 1) + 1
-    if type(wrong) is list and isinstance(fields[index], list):
-        return
-    fields[index] = wrong
+@given(any_signal, st.integers(0, 12), st.one_of(st.none(), st.booleans(), st.floats(), st.just(-1)))
+def test_a_field_of_another_type_is_a_decode_error(signal: list[Any], index: int, wrong: Any) -> None:
+    signal[1 + index % len(signals.SHAPES[signal[0]][0])] = wrong
     with pytest.raises(DecodeError):
-        signals.decode(pack(fields))
+        decoded(pack(signal))
 
 
 # -- replies ----------------------------------------------------------------------------------------------

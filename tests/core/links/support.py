@@ -24,14 +24,15 @@ from quorate.core.authentication.handshake import (
     State,
 )
 from quorate.core.authentication.ident import Ident
+from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.connection import Connection
 from quorate.core.links.endpoint import Endpoint
 from quorate.core.links.link import Peer
 from quorate.core.links.links import Links
-from quorate.core.links.signal_lane import SignalLane
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.values.frames import Channel, FrameParser, Lane
+from quorate.core.values.packing import split
 from tests.support import ManualClock
 
 T = TypeVar("T")
@@ -72,6 +73,12 @@ def free_port() -> int:
             probe.bind(("127.0.0.1", port))
             return port
     raise AssertionError("the cycle of ports has no end")
+
+
+async def drained(lane: SignalLane) -> None:
+    room = asyncio.Event()
+    lane.when_room(0, None, room.set)
+    await room.wait()
 
 
 class Clients(AdminServer):
@@ -120,7 +127,10 @@ class Recorder:
         self._changed.set()
 
     def received(self, channel: Channel, peer: Peer, payload: bytes) -> None:
-        self.received_by.setdefault((peer.name, channel), []).append(payload)
+        is_batch = channel is Channel.SIGNALS and payload[:1] == b"\xdc"
+        self.received_by.setdefault((peer.name, channel), []).extend(
+            split(payload) if is_batch else [payload]
+        )
         self._changed.set()
         if self.on_received is not None:
             self.on_received(peer, channel, payload)

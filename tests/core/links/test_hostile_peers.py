@@ -287,7 +287,7 @@ BREACHES: dict[str, tuple[Breach, str]] = {
 def test_a_link_that_breaks_the_rules_or_ends_is_down_with_its_reason(loop: str, breach: str) -> None:
     async def main() -> None:
         (a,) = names_of("a")
-        config = LinkConfig(signal_frame_limit_bytes=2 * KIB, control_frame_limit_bytes=KIB)
+        config = LinkConfig(message_limit_bytes=2 * KIB, control_frame_limit_bytes=KIB)
         knot = Knot(a, config=config)
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))
@@ -349,7 +349,7 @@ def test_a_node_that_stops_says_farewell_behind_its_messages_on_both_lanes() -> 
 def test_a_breach_is_told_to_the_peer_that_committed_it() -> None:
     async def main() -> None:
         (a,) = names_of("a")
-        knot = Knot(a, config=LinkConfig(signal_frame_limit_bytes=2 * KIB))
+        knot = Knot(a, config=LinkConfig(message_limit_bytes=2 * KIB))
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))
             await knot.until_linked("b@127.0.0.1:1")
@@ -385,9 +385,7 @@ def test_a_peer_that_stops_reading_is_given_up_though_it_still_speaks(loop: str)
     async def main() -> None:
         (a,) = names_of("a")
         clock = ManualClock()
-        config = LinkConfig(
-            heartbeat_s=1.0, heartbeat_timeout_s=3.0, stall_s=10.0, signal_buffer_bytes=64 * MIB
-        )
+        config = LinkConfig(heartbeat_s=1.0, heartbeat_timeout_s=3.0, stall_s=10.0, high_water_bytes=64 * MIB)
         knot = Knot(a, clock=clock, config=config)
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core import SLICE_S, Busy, ConfigError, LinkError, TooLarge
+from quorate.core import SLICE_S, Busy, ConfigError, LinkError, TooLarge, WhenFull
 from quorate.core.discovery.static import Static
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.link import Peer
@@ -20,6 +20,7 @@ from tests.core.links.support import (
     Knot,
     Recorder,
     both_loops,
+    drained,
     free_port,
     names_of,
     raw_ident,
@@ -148,7 +149,7 @@ def test_messages_that_take_long_to_handle_leave_time_to_others_and_all_arrive(
                     await turns(1)
             await right.until_alone()
             assert right.recorder.received_by[a, channel] == sent
-            assert max(in_turn[:-1]) == 16
+            assert max(in_turn[:-1]) == (4 if channel is Channel.SIGNALS else 16)
 
     run_on(loop, main())
 
@@ -200,7 +201,7 @@ def test_a_busy_node_handles_more_messages_in_each_turn() -> None:
                 in_turn.append(0)
                 await turns(1)
             first, second, *_ = [count for count in in_turn if count]
-            assert (first, second) == (32, 96)
+            assert (first, second) == (31, 91)
 
     run_on("asyncio", main())
 
@@ -219,7 +220,7 @@ def test_a_message_to_nobody_is_not_sent() -> None:
 def test_a_message_over_the_limit_of_either_node_is_refused_to_its_sender() -> None:
     async def main() -> None:
         a, b = names_of("ab")
-        small = LinkConfig(signal_frame_limit_bytes=2 * KIB, control_frame_limit_bytes=KIB)
+        small = LinkConfig(message_limit_bytes=2 * KIB, control_frame_limit_bytes=KIB)
         left, right = Knot(a), Knot(b, seeds=[a], config=small)
         async with running(left, right):
             await left.until_linked(b)
@@ -240,7 +241,7 @@ def test_a_message_over_the_limit_of_either_node_is_refused_to_its_sender() -> N
 def test_a_peer_that_does_not_read_makes_signals_busy_and_drops_control_messages(loop: str) -> None:
     async def main() -> None:
         (a,) = names_of("a")
-        config = LinkConfig(signal_buffer_bytes=MIB, control_buffer_bytes=MIB)
+        config = LinkConfig(high_water_bytes=MIB, low_water_bytes=MIB // 4, control_buffer_bytes=MIB)
         knot = Knot(a, config=config)
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))
@@ -258,8 +259,8 @@ def test_a_peer_that_does_not_read_makes_signals_busy_and_drops_control_messages
             assert results[0] is True
             assert results[-1] is False
             assert knot.links.counters.dropped == results.count(False)
-            assert knot.links.counters.busy == 1
-            waiting = asyncio.create_task(knot.recorder.lanes["b@127.0.0.1:1"].drained())
+            assert knot.links.stats()["b@127.0.0.1:1"].signals.refused == 1
+            waiting = asyncio.create_task(drained(knot.recorder.lanes["b@127.0.0.1:1"]))
             await turns(20)
             assert not waiting.done()
             link.signals.transport.resume_reading()
@@ -273,7 +274,7 @@ def test_a_peer_that_does_not_read_makes_signals_busy_and_drops_control_messages
 def test_signals_that_nobody_can_be_refused_wait_in_order_in_a_full_queue() -> None:
     async def main() -> None:
         a, b = names_of("ab")
-        left = Knot(a, config=replace(LinkConfig.local(), signal_buffer_bytes=MIB))
+        left = Knot(a, config=replace(LinkConfig.local(), high_water_bytes=MIB, low_water_bytes=MIB // 4))
         right = Knot(b, seeds=[a])
         async with running(left, right):
             await left.until_linked(b)
@@ -281,13 +282,11 @@ def test_signals_that_nobody_can_be_refused_wait_in_order_in_a_full_queue() -> N
             sent = [b"%d" % number + b"s" * 100 * KIB for number in range(30)]
             with pytest.raises(Busy):
                 for payload in sent:
-                    lane.send_signal(payload)
-            taken = left.links.counters.frames_sent
+                    lane.send_signal(payload, when_full=WhenFull.REFUSE)
             for payload in sent:
-                lane.send_signal(payload, queue_if_busy=True)
+                lane.send_signal(payload, when_full=WhenFull.OWED)
             with pytest.raises(Busy):
-                lane.send_signal(b"refused")
-            assert left.links.counters.frames_sent == taken + len(sent)
+                lane.send_signal(b"refused", when_full=WhenFull.REFUSE)
             await right.recorder.until(
                 lambda: right.recorder.received_by.get((a, Channel.SIGNALS), [])[-1:] == sent[-1:]
             )
@@ -296,12 +295,15 @@ def test_signals_that_nobody_can_be_refused_wait_in_order_in_a_full_queue() -> N
     run_on("asyncio", main())
 
 
-def test_a_peer_that_never_keeps_up_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.core.links.link.OWED_LIMIT_BYTES", 16 * MIB)
+@pytest.mark.parametrize("size", [50 * KIB, 100 * KIB], ids=["batches", "fragments"])
+def test_a_peer_that_never_keeps_up_is_given_up(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.core.lanes.signal_sender.RESERVE_BYTES", 8 * MIB)
 
     async def main() -> None:
         (a,) = names_of("a")
-        knot = Knot(a, config=LinkConfig(signal_buffer_bytes=MIB))
+        knot = Knot(
+            a, config=LinkConfig(message_limit_bytes=MIB, high_water_bytes=MIB, low_water_bytes=MIB // 4)
+        )
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))
             await knot.until_linked("b@127.0.0.1:1")
@@ -310,7 +312,7 @@ def test_a_peer_that_never_keeps_up_is_given_up(monkeypatch: pytest.MonkeyPatch)
             for _ in range(1000):
                 if not knot.links.connected():
                     break
-                lane.send_signal(b"s" * 100 * KIB, queue_if_busy=True)
+                lane.send_signal(b"s" * size, when_full=WhenFull.OWED)
                 await asyncio.sleep(0)
             (down,) = knot.recorder.downs("b@127.0.0.1:1")
             assert "does not keep up" in down[-1]
@@ -324,7 +326,7 @@ def test_a_peer_that_never_keeps_up_is_given_up(monkeypatch: pytest.MonkeyPatch)
 def test_who_waits_for_room_is_woken_when_the_link_ends() -> None:
     async def main() -> None:
         (a,) = names_of("a")
-        knot = Knot(a, config=LinkConfig(signal_buffer_bytes=MIB))
+        knot = Knot(a, config=LinkConfig(high_water_bytes=MIB, low_water_bytes=MIB // 4))
         async with running(knot):
             link = await raw_link(a, raw_ident("b@127.0.0.1:1"))
             await knot.until_linked("b@127.0.0.1:1")
@@ -333,7 +335,7 @@ def test_who_waits_for_room_is_woken_when_the_link_ends() -> None:
                 for _ in range(1000):
                     knot.links.send("b@127.0.0.1:1", Channel.SIGNALS, b"s" * 100 * KIB)
                     await asyncio.sleep(0)
-            waiting = asyncio.create_task(knot.recorder.lanes["b@127.0.0.1:1"].drained())
+            waiting = asyncio.create_task(drained(knot.recorder.lanes["b@127.0.0.1:1"]))
             await turns(5)
             await link.control.close()
             await waiting
@@ -727,7 +729,7 @@ def test_links_take_the_default_settings_when_none_are_given() -> None:
         {"backoff_first_s": 0.0},
         {"backoff_first_s": 9.0},
         {"handshake_s": 0.0},
-        {"signal_frame_limit_bytes": 10},
+        {"message_limit_bytes": 10},
         {"control_frame_limit_bytes": 2**31},
         {"handshakes_limit": 0},
     ],

@@ -5,10 +5,10 @@ import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import replace
 
-from quorate.core import Channel, Discovery
+from quorate.core import Channel, Discovery, pack
+from quorate.core.lanes.signal_lane import AwaitedLane
 from quorate.core.links.config import LinkConfig
-from quorate.core.links.signal_lane import AwaitedLane
-from tests.core.links.support import Knot, both_loops, names_of, run_on, running
+from tests.core.links.support import Knot, both_loops, drained, names_of, run_on, running
 from tests.support import ManualClock
 
 
@@ -27,12 +27,12 @@ def test_nodes_on_demand_link_only_when_there_is_something_to_send(loop: str) ->
             assert isinstance(lane, AwaitedLane)
             assert left.links.reach(b) is lane
             for n in range(100):
-                lane.send_signal(b"%d" % n)
+                lane.send_signal(pack(n))
             await right.recorder.until_received(a, Channel.SIGNALS, 100)
-            lane.send_signal(b"100")
-            await lane.drained()
+            lane.send_signal(pack(100))
+            await drained(lane)
             await right.recorder.until_received(a, Channel.SIGNALS, 101)
-            assert right.recorder.received_by[a, Channel.SIGNALS] == [b"%d" % n for n in range(101)]
+            assert right.recorder.received_by[a, Channel.SIGNALS] == [pack(n) for n in range(101)]
             assert set(left.links.connected()) == {r, b}
             assert set(other.links.connected()) == {r}
 
@@ -49,7 +49,7 @@ def test_whoever_waits_for_a_link_that_cannot_be_made_is_told_at_once(loop: str)
             assert lane is not None
             lane.send_signal(b"lost")
             await node.recorder.until(lambda: ("not reached", b) in node.recorder.events)
-            await lane.drained()
+            await drained(lane)
             assert node.links.reach(b) is None  # for a moment
             await node.recorder.until(lambda: not node.links.problems())
             assert node.links.reach(b) is not None
@@ -167,9 +167,9 @@ def test_a_signal_that_meets_the_end_of_an_idle_link_is_sent_over_the_next_one()
             a, b = left.name, right.name
             next(left.links._peers.links()).retire_if_idle()  # the peer is asked, and has not replied yet
             for n in range(10):
-                left.recorder.lanes[b].send_signal(b"%d" % n)
+                left.recorder.lanes[b].send_signal(pack(n))
             await right.recorder.until_received(a, Channel.SIGNALS, 10)
-            assert right.recorder.received_by[a, Channel.SIGNALS] == [b"%d" % n for n in range(10)]
+            assert right.recorder.received_by[a, Channel.SIGNALS] == [pack(n) for n in range(10)]
             assert len(left.recorder.downs(b)) == 1
             assert len(left.recorder.ups(b)) == 2
 

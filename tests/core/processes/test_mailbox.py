@@ -184,7 +184,7 @@ def test_beyond_a_limit_that_refuses_a_message_of_another_node_is_lost_and_the_l
         ref.cast(Slow.note, "lost")
         a.send(alias, "lost as well")
         await world.settle()
-        assert b.kernel.remote.dropped_messages == 4  # type: ignore[attr-defined]
+        assert b.kernel.remote.incoming.dropped_messages == 4  # type: ignore[attr-defined]
         server.gate.set()
         await world.settle()
         assert await ref.call(Slow.count) == 2

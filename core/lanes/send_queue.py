@@ -1,0 +1,251 @@
+"""The signals that wait to be written to one link, and the order in which they leave. Pure.
+
+Small signals are joined into batches, which stand in one *line*. A large signal begins a *flow*, which holds it and all later signals
+of the same sender to the same receiver. The line and the flows take turns, one frame each. So nobody else waits for a large signal.
+
+The signals of one pair leave in the order in which they were added. If the receiver is not known (None), as with a name, the signal
+keeps its place among all signals of its sender.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+
+from quorate.core.values.frames import FRAME_BYTES, Channel, Internal
+from quorate.core.values.record import record
+
+from .fragments import SLOTS, announcement, cut
+
+BATCH_SIGNALS = 256  # at most, because the receiver handles a batch without a pause
+_HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
+
+
+@record(frozen=True, slots=True)
+class Outgoing:
+    """An encoded signal. `size` includes its attachments. One that is `alone` is not joined with others."""
+
+    payload: bytes
+    size: int
+    sender: int = 0
+    receiver: int | None = None
+    attachments: Sequence[bytes] = ()
+    alone: bool = False
+
+    @property
+    def large(self) -> bool:
+        return self.size > FRAME_BYTES or bool(self.attachments)
+
+
+@record(frozen=True, slots=True)
+class Frame:
+    """A frame to write, in pieces. It completes so many `signals`."""
+
+    channel: int
+    pieces: Sequence[bytes | memoryview]
+    size: int
+    signals: int
+
+
+class _Flow:
+    """Signals that leave in order. If the first one is large, its fragments are sent in `slot`."""
+
+    __slots__ = ("fragments", "receiver", "sender", "sent_bytes", "signals", "size_bytes", "slot")
+
+    def __init__(self, sender: int, receiver: int | None) -> None:
+        self.sender = sender
+        self.receiver = receiver
+        self.signals: deque[Outgoing] = deque()
+        self.size_bytes = 0
+        self.slot: int | None = None
+        self.fragments: Iterator[memoryview] | None = None
+        self.sent_bytes = 0  # of the first signal
+
+
+class SendQueue:
+    """See the module. `limit_bytes` is the receiver's limit for a message."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.flow_bytes = 0  # in all flows
+        self._frame_bytes = FRAME_BYTES
+        self._weight = FRAME_BYTES // BATCH_SIGNALS  # each signal takes that much more room in a batch
+        self._batch: list[bytes] = []  # the end of the line
+        self._room = -1  # in the batch
+        self._line: deque[Frame | _Flow] = deque()  # a flow stands here first, so that it overtakes nothing
+        self._line_bytes = 0
+        self._flows: dict[int, dict[int | None, _Flow]] = {}  # by sender and receiver
+        self._turns: deque[_Flow] = deque()
+        self._flow_is_next = False
+        self._slots = list(range(SLOTS))  # free ones
+        self._spare_bytes = 2 * limit_bytes  # that the receiver can take in further slots
+        self._without_slot: deque[_Flow] = deque()
+
+    def __bool__(self) -> bool:
+        return bool(self._batch or self._line or self._flows)
+
+    def set_sizes(self, frame_bytes: int, batch_signals: int) -> None:
+        """Make smaller batches and fragments from now on, or the usual ones again."""
+        self._seal()
+        self._frame_bytes = min(frame_bytes, FRAME_BYTES)
+        self._weight = -(-self._frame_bytes // min(batch_signals, BATCH_SIGNALS))
+
+    # -- adding --------------------------------------------------------------------------------------------
+
+    def join_batch(self, payload: bytes, sender: int) -> bool:
+        """A faster `add` for the usual signal. Returns False if it has done nothing."""
+        if len(payload) > self._room or sender in self._flows:
+            return False
+        self._room -= len(payload) + self._weight
+        self._batch.append(payload)
+        return True
+
+    def add(self, signal: Outgoing) -> None:
+        flows = self._flows.get(signal.sender)
+        flow = flows and (flows.get(None) or flows.get(signal.receiver))
+        if not flow:
+            behind_others = bool(flows) and signal.receiver is None
+            if not behind_others and not signal.large:
+                self._add_small(signal)
+                return
+            flow = _Flow(signal.sender, signal.receiver)
+            self._flows.setdefault(signal.sender, {})[signal.receiver] = flow
+            if not behind_others:
+                self._line_up(flow)
+        flow.signals.append(signal)
+        self._count(flow, signal.size + _HELD_BYTES)
+
+    def _add_small(self, signal: Outgoing) -> None:
+        if signal.size > self._room or signal.alone:
+            self._seal()
+            self._room = self._frame_bytes
+        self._room -= signal.size + self._weight
+        self._batch.append(signal.payload)
+        if signal.alone:
+            self._seal()
+
+    def _seal(self) -> None:
+        if self._batch:
+            frame = _batched(self._batch)
+            self._line.append(frame)
+            self._line_bytes += frame.size
+            self._batch = []
+        self._room = -1
+
+    def _line_up(self, flow: _Flow) -> None:
+        self._seal()
+        self._line.append(flow)
+
+    def _count(self, flow: _Flow, size_bytes: int) -> None:
+        flow.size_bytes += size_bytes
+        self.flow_bytes += size_bytes
+
+    # -- how much waits ------------------------------------------------------------------------------------
+
+    @property
+    def line_bytes(self) -> int:
+        if not self._batch:
+            return self._line_bytes
+        return self._line_bytes + self._frame_bytes - self._room - self._weight * len(self._batch)
+
+    def backlog(self, sender: int, receiver: int | None, *, first: bool = True) -> int:
+        """The bytes that a further signal of this pair would wait for. With `first=False`, without the signal that leaves now."""
+        flows = self._flows.get(sender)
+        if flows is None:
+            return self.line_bytes
+        flow = flows.get(None) or flows.get(receiver)
+        if flow is None:
+            return self.line_bytes
+        waiting = flow.size_bytes - (flow.sent_bytes if first else flow.signals[0].size)
+        return max(waiting, self.line_bytes)
+
+    def is_held(self, sender: int, receiver: int | None) -> bool:
+        """Whether a further signal of this pair would be put into a flow."""
+        flows = self._flows.get(sender)
+        return flows is not None and (receiver is None or None in flows or receiver in flows)
+
+    # -- taking --------------------------------------------------------------------------------------------
+
+    def next_frame(self) -> Frame | None:
+        """Remove and return the next frame; None if nothing waits."""
+        while self._turns or self._line or self._batch:
+            if self._turns and (self._flow_is_next or not (self._line or self._batch)):
+                if (frame := self._turn_of(self._turns.popleft())) is not None:
+                    self._flow_is_next = False
+                    return frame
+                continue
+            if not self._line:
+                self._seal()
+            first = self._line.popleft()
+            if isinstance(first, _Flow):
+                self._turns.append(first)
+            else:
+                self._line_bytes -= first.size
+                self._flow_is_next = True
+                return first
+        return None
+
+    def _turn_of(self, flow: _Flow) -> Frame | None:
+        """The next frame of a flow; None if it has to wait for a slot."""
+        signal = flow.signals[0]
+        if not signal.large:
+            frame = self._batch_of(flow)
+        elif flow.slot is None and (self._without_slot or not self._take_slot(flow)):
+            self._without_slot.append(flow)
+            return None
+        else:
+            frame = self._fragment_of(flow, signal)
+        if flow.signals:
+            self._turns.append(flow)
+        else:
+            self._end(flow)
+        return frame
+
+    def _batch_of(self, flow: _Flow) -> Frame:
+        signals, room = flow.signals, self._frame_bytes
+        taken = [signals.popleft()]
+        while signals and not (taken[0].alone or signals[0].alone or signals[0].large):
+            room -= taken[-1].size + self._weight
+            if signals[0].size > room:
+                break
+            taken.append(signals.popleft())
+        self._count(flow, -sum(signal.size + _HELD_BYTES for signal in taken))
+        return _batched([signal.payload for signal in taken])
+
+    def _take_slot(self, flow: _Flow) -> bool:
+        if not self._slots or flow.signals[0].size > self._spare_bytes:
+            return False
+        flow.slot = self._slots.pop()
+        self._spare_bytes -= flow.signals[0].size
+        return True
+
+    def _fragment_of(self, flow: _Flow, signal: Outgoing) -> Frame:
+        slot = flow.slot
+        assert slot is not None
+        if flow.fragments is None:
+            parts = [signal.payload, *signal.attachments]
+            flow.fragments, begin = cut(parts, self._frame_bytes - 1), announcement(slot, parts)
+            return Frame(Internal.BEGIN, [begin], len(begin), 0)
+        data = next(flow.fragments)
+        flow.sent_bytes += len(data)
+        if complete := flow.sent_bytes == signal.size:
+            flow.signals.popleft()
+            self._count(flow, -signal.size - _HELD_BYTES)
+            flow.slot, flow.fragments, flow.sent_bytes = None, None, 0
+            self._slots.append(slot)
+            self._spare_bytes += signal.size
+            while self._without_slot and self._take_slot(self._without_slot[0]):
+                self._turns.append(self._without_slot.popleft())
+        return Frame(Internal.FRAGMENT, [bytes([slot]), data], 1 + len(data), int(complete))
+
+    def _end(self, flow: _Flow) -> None:
+        """A flow is empty. One without a receiver may have waited for it."""
+        flows = self._flows[flow.sender]
+        del flows[flow.receiver]
+        if not flows:
+            del self._flows[flow.sender]
+        elif len(flows) == 1 and None in flows:
+            self._line_up(flows[None])
+
+
+def _batched(payloads: list[bytes]) -> Frame:
+    """A frame with one signal, or with a msgpack array of several."""
+    data = payloads[0] if len(payloads) == 1 else b"".join([b"\xdc%b" % len(payloads).to_bytes(2), *payloads])
+    return Frame(Channel.SIGNALS, [data], len(data), len(payloads))

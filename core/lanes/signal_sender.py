@@ -1,0 +1,234 @@
+"""The sending side of a link's signal lane: the shell of `send_queue.py`, with flow control and a cap on the rate.
+
+Frames are taken from the queue only as fast as the connection writes them. So a signal waits for little more than the socket's
+buffer, however much others have queued.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextvars import Context
+from dataclasses import dataclass
+from itertools import islice
+from typing import Protocol
+
+from quorate.core.errors import Busy
+from quorate.core.runtime.ports import Clock, Timer
+from quorate.core.values.frames import FRAME_BYTES, WhenFull
+
+from .rate import BURST_S, Rate, Throttle
+from .send_queue import BATCH_SIGNALS, Outgoing, SendQueue
+from .signal_lane import RESERVE_BYTES, AwaitedLane, Limits, too_large
+
+TURN_BYTES = 1024 * 1024  # written in one turn of the loop: about a millisecond
+WOKEN_AT_ONCE = 1000  # senders that have waited for room
+LEAST_FRAME_BYTES = 1024
+
+
+class Outlet(Protocol):
+    """The connection, as its sender sees it."""
+
+    paused: bool
+
+    def put(self, channel: int, pieces: Sequence[bytes | memoryview], size: int) -> None: ...
+
+    def flush(self) -> None: ...
+
+
+@dataclass(slots=True)
+class SenderCounters:
+    """See `LaneStats`."""
+
+    messages_sent: int = 0
+    suspended: int = 0
+    refused: int = 0
+    throttled_s: float = 0.0
+
+
+class SignalSender:
+    """See the module, and `SignalLane`. `limit_bytes` is the lower one of both nodes' limits for a message."""
+
+    def __init__(
+        self,
+        peer: str,
+        outlet: Outlet,
+        clock: Clock,
+        limits: Limits,
+        limit_bytes: int,
+        fail: Callable[[str], None],
+    ) -> None:
+        self.counters = SenderCounters()
+        self.completed = 0  # frames that have completed signals
+        self._fail = fail
+        self._peer = peer
+        self._outlet = outlet
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self._context = Context()
+        self._limit_bytes = limit_bytes
+        self._high_bytes, self._low_bytes = limits.high_water_bytes, limits.low_water_bytes
+        self._flows_limit_bytes = 2 * limit_bytes + self._high_bytes
+        self._queue = SendQueue(limit_bytes)
+        self._quick = False  # small signals need no checks
+        self._scheduled = False
+        self._stopped = False
+        self._diverted: AwaitedLane | None = None
+        self._waiting: dict[tuple[int, int | None], list[Callable[[], object]]] = {}
+        self._throttle: Throttle | None = None
+        self._timer: Timer | None = None
+        self.limit_rate(None)
+
+    @property
+    def queued_bytes(self) -> int:
+        return self._queue.line_bytes + self._queue.flow_bytes
+
+    def limit_rate(self, rate: Rate | None) -> None:
+        """Set or remove the cap. Frames become so small that the traffic is even, and the water marks exact."""
+        self._throttle = None if rate is None else Throttle(rate)
+        rate = rate or Rate()
+        frame_bytes = min(
+            FRAME_BYTES, rate.bytes_per_s * BURST_S / 2, self._high_bytes / 4, self._limit_bytes
+        )
+        signals = min(BATCH_SIGNALS, rate.messages_per_s * BURST_S / 2)
+        self._queue.set_sizes(max(LEAST_FRAME_BYTES, int(frame_bytes)), max(1, int(signals)))
+        self._cancel_timer()
+        self._schedule()
+
+    # -- senders -------------------------------------------------------------------------------------------
+
+    def send_signal(
+        self,
+        payload: bytes,
+        sender: int = 0,
+        receiver: int | None = None,
+        attachments: Sequence[bytes] = (),
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> bool:
+        if self._quick and not attachments and self._queue.join_batch(payload, sender):
+            return False
+        size = len(payload) + sum(map(len, attachments)) if attachments else len(payload)
+        return self.send(Outgoing(payload, size, sender, receiver, attachments), when_full)
+
+    def send(self, signal: Outgoing, when_full: WhenFull) -> bool:
+        """See `send_signal`."""
+        sender, receiver, queue = signal.sender, signal.receiver, self._queue
+        if self._diverted is not None:
+            return self._diverted.send_signal(signal.payload, sender, receiver, signal.attachments, when_full)
+        if signal.size > self._limit_bytes:
+            raise too_large(self._peer, signal.size, self._limit_bytes)
+        if self._stopped or (queue and not self._admits(signal, when_full)):
+            return False
+        queue.add(signal)
+        self._schedule()
+        self._quick = queue.line_bytes < self._high_bytes
+        return queue.backlog(sender, receiver) >= self._high_bytes
+
+    def _admits(self, signal: Outgoing, when_full: WhenFull) -> bool:
+        """Whether there is room for a signal. Otherwise, raises `Busy` or closes the link."""
+        queue, pair = self._queue, (signal.sender, signal.receiver)
+        flow_bytes = queue.flow_bytes if signal.large or queue.is_held(*pair) else 0
+        if when_full is WhenFull.OWED:
+            over_bytes = max(
+                queue.line_bytes - self._high_bytes, flow_bytes - self._flows_limit_bytes - self._limit_bytes
+            )
+            if over_bytes >= 2 * RESERVE_BYTES:
+                self.fail(f"the peer does not keep up: {self.queued_bytes} bytes of signals are queued")
+            return not self._stopped
+        if when_full is WhenFull.REFUSE:
+            full = queue.backlog(*pair) >= self._high_bytes
+        else:
+            full = queue.backlog(*pair, first=False) >= self._high_bytes + RESERVE_BYTES
+        if full or flow_bytes >= self._flows_limit_bytes:
+            self.counters.refused += 1
+            raise Busy(
+                f"The send queue to {self._peer} is full ({self.queued_bytes} bytes), so the message was not sent. Wait for it "
+                "to drain, then retry."
+            )
+        return True
+
+    def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
+        if self._diverted is not None:
+            self._diverted.when_room(sender, receiver, callback)
+        else:
+            self.counters.suspended += 1
+            self._waiting.setdefault((sender, receiver), []).append(callback)
+            self._schedule()
+
+    def fail(self, reason: str) -> None:
+        self._fail(reason)
+
+    def divert(self, lane: AwaitedLane | None) -> None:
+        """Put all further signals into this lane instead, or no longer (None)."""
+        self._diverted, self._quick = lane, False
+
+    # -- writing -------------------------------------------------------------------------------------------
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._turn, context=self._context)
+
+    def _turn(self) -> None:
+        self._scheduled = False
+        self.write()
+
+    def write(self) -> None:
+        """Write what the connection and the rate allow, and wake the senders that have room again."""
+        outlet, queue, written = self._outlet, self._queue, 0
+        while queue and not outlet.paused and (self._throttle is None or self._may_send(self._throttle)):
+            if written >= TURN_BYTES:
+                self._schedule()
+                break
+            written += self._write_frame()
+        outlet.flush()
+        if self._waiting:
+            self._wake()
+
+    def _write_frame(self) -> int:
+        frame = self._queue.next_frame()
+        assert frame is not None
+        self.counters.messages_sent += frame.signals
+        self.completed += frame.signals > 0
+        if self._throttle is not None:
+            self._throttle.sent(self._clock.monotonic(), frame.size, frame.signals)
+        self._outlet.put(frame.channel, frame.pieces, frame.size)
+        return frame.size
+
+    def _may_send(self, throttle: Throttle) -> bool:
+        wait_s = throttle.wait_s(self._clock.monotonic())
+        if wait_s and self._timer is None:
+            wait_s = max(wait_s, 0.001)
+            self.counters.throttled_s += wait_s
+            self._timer = self._clock.call_later(wait_s, self._rested)
+        return not wait_s
+
+    def _rested(self) -> None:
+        self._timer = None
+        self.write()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _wake(self) -> None:
+        queue = self._queue
+        if queue.line_bytes > self._low_bytes or queue.flow_bytes >= self._flows_limit_bytes:
+            return
+        pairs = list(
+            islice((pair for pair in self._waiting if queue.backlog(*pair) <= self._low_bytes), WOKEN_AT_ONCE)
+        )
+        if len(pairs) == WOKEN_AT_ONCE:
+            self._schedule()
+        for pair in pairs:
+            for callback in self._waiting.pop(pair, ()):
+                callback()
+
+    def stop(self, last_bytes: int = 0) -> None:
+        """Write up to `last_bytes` more, regardless of the rate. Drop the rest and all further signals, and wake all senders."""
+        while self._queue and last_bytes > 0:
+            last_bytes -= self._write_frame()
+        self._stopped, self._quick = True, False
+        self._queue = SendQueue(self._limit_bytes)
+        self._cancel_timer()
+        if self._waiting:
+            self._schedule()

@@ -1,0 +1,294 @@
+"""Large messages, full send queues and caps, between whole nodes on a thin simulated link."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from quorate import (
+    Busy,
+    ConfigError,
+    Down,
+    Exit,
+    ExitSignal,
+    GenServer,
+    LinkConfig,
+    Node,
+    Pid,
+    Process,
+    Rate,
+    Ref,
+    RemoteName,
+    ResultLost,
+    TooLarge,
+)
+from quorate.core import Channel
+from quorate.core.lanes import signal_sender
+from quorate.jepsen_like import Simulation, simulate
+
+KIB, MIB = 1 << 10, 1 << 20
+LARGE = bytes(2 * MIB)  # takes two seconds
+SMALL_QUEUE = LinkConfig(high_water_bytes=64 * KIB, low_water_bytes=16 * KIB, message_limit_bytes=8 * MIB)
+
+
+class Sink(GenServer):
+    def __init__(self) -> None:
+        self.seen: list[Any] = []
+        self.process.register("sink")
+
+    def handle_info(self, message: Any) -> None:
+        self.seen.append(len(message) if isinstance(message, bytes) else message)
+
+    def read(self) -> list[Any]:
+        return self.seen
+
+    def make(self, size: int) -> bytes:
+        return bytes(size)
+
+    def leave(self) -> None:
+        raise Exit("done", reply=LARGE)
+
+
+class Source(GenServer):
+    def __init__(self, sent: list[int]) -> None:
+        self.sent = sent
+
+    def emit(self, to: Pid, message: object) -> None:
+        self.process.send(to, message)
+        self.sent.append(1)
+
+    async def emit_later(self, to: Pid, message: object) -> None:
+        await asyncio.sleep(0)
+        self.emit(to, message)
+
+
+@asynccontextmanager
+async def pair(config: LinkConfig | None = None) -> AsyncIterator[tuple[Simulation, Node, Ref[Sink]]]:
+    """A node, and a sink on another one. The link between them carries 1 MiB a second."""
+    async with Simulation(seed=1, nodes=2, exports=[Sink], start=False) as sim:
+        for short in sim.names:
+            sim.configure(short, links=config)
+            sim.restart(short)
+        here, there = await asyncio.gather(*map(sim.up, sim.names))
+        sim.link("n1", "n2").bandwidth_bytes_s = sim.link("n2", "n1").bandwidth_bytes_s = MIB
+        yield sim, here, await here.start_on(there.name, Sink)
+        assert here.nodes() == [there.name]
+
+
+def test_other_senders_and_other_receivers_do_not_wait_for_a_large_message() -> None:
+    async def main() -> None:
+        async with pair() as (sim, node, sink):
+            source = await node.start(Source, [])
+            await source.call(Source.emit, sink.pid, LARGE)
+            await source.call(Source.emit_later, sink.pid, "behind")
+            assert await sink.within(1).call(Sink.read) == []
+            await sim.run_for(3)
+            assert await sink.call(Sink.read) == [len(LARGE), "behind"]
+            making = asyncio.ensure_future(sink.call(Sink.make, len(LARGE)))
+            await sim.run_for(0.1)
+            assert await sink.within(1).call(Sink.make, 1) == b"\0"
+            assert await making == LARGE
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("large_by_name", [False, True])
+def test_messages_by_name_and_by_pid_keep_their_order(large_by_name: bool) -> None:
+    async def main() -> None:
+        async with pair() as (_, node, sink):
+            name = RemoteName(sink.pid.node, "sink")
+            node.send(name if large_by_name else sink.pid, LARGE)
+            node.send(sink.pid if large_by_name else name, "behind")
+            assert await sink.call(Sink.read) == [len(LARGE), "behind"]
+
+    simulate(main)
+
+
+def test_an_exit_and_a_down_come_after_the_last_large_message() -> None:
+    seen: list[type] = []
+
+    async def last_words(self: Process, to: Pid) -> None:
+        await self.receive()
+        self.send(to, LARGE)
+
+    async def listener(self: Process, node: Node) -> None:
+        self.trap_exits = True
+        other = node.spawn(last_words, self.pid)
+        self.link(other)
+        self.monitor(other)
+        self.send(other, "go")
+        seen.extend([type(await self.receive()) for _ in range(3)])
+
+    async def main() -> None:
+        async with pair() as (sim, node, _):
+            node.spawn(listener, sim.node("n2"))
+            await sim.run_for(4)
+            assert seen == [bytes, ExitSignal, Down]
+
+    simulate(main)
+
+
+def test_a_down_comes_after_a_large_last_reply() -> None:
+    async def main() -> None:
+        async with pair() as (_, node, sink):
+            down = asyncio.ensure_future(node.down(sink.pid))
+            call = asyncio.ensure_future(sink.call(Sink.leave))
+            await down
+            assert call.done()
+
+    simulate(main)
+
+
+def test_the_result_of_a_task_comes_before_its_exit() -> None:
+    async def produce() -> bytes:
+        await asyncio.sleep(0.1)
+        return LARGE
+
+    async def main() -> None:
+        async with pair() as (sim, node, sink):
+            for short in sim.names:
+                sim.node(short).export(produce, "produce")
+            task = await node.tasks.on(sink.pid.node).run(produce)
+            await node.down(task.pid)
+            assert task.done() and await task == LARGE
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("kind", ["body", "receiver", "def", "async def"])
+def test_a_process_beyond_the_high_water_mark_is_suspended_until_there_is_room(kind: str) -> None:
+    sent: list[int] = []
+
+    async def body(self: Process, to: Pid) -> None:
+        for _ in range(200):
+            self.send(to, bytes(10 * KIB))
+            sent.append(1)
+            await (self.receive() if kind == "receiver" else asyncio.sleep(0))
+
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (sim, node, sink):
+            ref = await node.start(Source, sent)
+            pid = node.spawn(body, sink.pid) if kind in ("body", "receiver") else ref.pid
+            for _ in range(200):
+                if pid == ref.pid:
+                    ref.cast(Source.emit if kind == "def" else Source.emit_later, sink.pid, bytes(10 * KIB))
+                node.send(pid, "go") if kind == "receiver" else None
+            await sim.run_for(0.3)
+            stats, info = node.link_stats()[sink.pid.node].signals, node.process_info(pid)
+            assert 20 < len(sent) < 100 and stats.suspended and info is not None and info.status == "sending"
+            await sim.run_for(3)
+            assert len(await sink.call(Sink.read)) == 200
+
+    simulate(main)
+
+
+def test_a_suspended_process_can_be_stopped_and_goes_on_when_the_link_is_lost() -> None:
+    went_on: list[Pid] = []
+
+    async def body(self: Process, to: Pid) -> None:
+        self.send(to, LARGE)
+        await asyncio.sleep(0)
+        went_on.append(self.pid)
+
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (sim, node, sink):
+            stopped, other = node.spawn(body, sink.pid), node.spawn(body, sink.pid)
+            await sim.run_for(0.1)
+            node.exit(stopped, "enough")
+            await sim.run_for(0.1)
+            assert (node.process_info(stopped), went_on) == (None, [])
+            sim.reset("n1", "n2")
+            await sim.run_for(5)
+            assert (went_on, await sink.call(Sink.read), node.kernel.scheduler.suspended) == ([other], [], {})
+
+    simulate(main)
+
+
+def test_plain_code_is_refused_at_the_high_water_mark_or_beyond_the_reserve_or_waits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(signal_sender, "RESERVE_BYTES", 100 * KIB)
+
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (_, node, sink):
+            counts = [0, 0]
+            for index, send in enumerate((node.send_nowait, node.send)):
+                with pytest.raises(Busy, match="was not sent"):
+                    while True:
+                        send(sink.pid, bytes(KIB))
+                        counts[index] += 1
+            assert 60 < counts[0] < 82 and 80 < counts[1] < 120
+            for _ in range(500):
+                await node.send_patiently(sink.pid, bytes(KIB))
+                assert node.link_stats()[sink.pid.node].signals.queued_bytes < 300 * KIB
+            assert len(await sink.call(Sink.read)) == sum(counts) + 500
+
+    simulate(main)
+
+
+def test_what_is_over_the_limit_is_refused_and_the_link_stays() -> None:
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (_, node, sink):
+            with pytest.raises(TooLarge, match="over the limit of 8388608"):
+                node.send(sink.pid, [LARGE] * 4)
+            with pytest.raises(ResultLost, match="over the limit of 8388608"):
+                await sink.call(Sink.make, 8 * MIB)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("rate", "size", "per_s"),
+    [
+        (Rate(messages_per_s=50), 1, 50),
+        (Rate(bytes_per_s=100_000), 1000, 100),
+        (Rate(bytes_per_s=200_000), 100_000, 2),
+    ],
+)
+@pytest.mark.parametrize("configured", [False, True])
+def test_a_cap_shapes_the_signals_to_a_peer(rate: Rate, size: int, per_s: int, configured: bool) -> None:
+    async def main() -> None:
+        async with pair(LinkConfig(signal_rate=rate if configured else None)) as (sim, node, sink):
+            peer = sink.pid.node
+            if not configured:
+                node.limit_rate(peer, rate)
+                sim.reset("n1", "n2")  # it outlasts the link
+                await sim.run_for(5)
+            before = node.link_stats()[peer].signals.messages_sent
+            for _ in range(10 * per_s):
+                node.send(sink.pid, bytes(size))
+            await sim.run_for(4.2)
+            stats = node.link_stats()[peer].signals
+            assert 4 * per_s <= stats.messages_sent - before <= 4.5 * per_s and 3 < stats.throttled_s < 5
+            node.limit_rate(peer, None)
+            assert len(await sink.within(2).call(Sink.read)) == 10 * per_s
+
+    simulate(main)
+
+
+def test_a_cap_on_the_control_lane_drops_large_frames_and_lets_small_ones_pass() -> None:
+    async def main() -> None:
+        async with pair() as (sim, node, sink):
+            peer = sink.pid.node
+            node.limit_rate(peer, Rate(bytes_per_s=10_000), control=True)
+            sizes = [10_000, 10_000, 100]
+            assert [node.send_channel(peer, Channel.SERVICE, bytes(size)) for size in sizes] == [
+                True,
+                False,
+                True,
+            ]
+            assert node.link_stats()[peer].control.refused == 1
+            await sim.run_for(1)
+            assert node.send_channel(peer, Channel.SERVICE, bytes(10_000))
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("settings", [{"low_water_bytes": 4 * MIB}, {"signal_rate": 1000}])
+def test_invalid_settings_are_refused(settings: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError):
+        LinkConfig(**settings)
+    with pytest.raises(ConfigError, match="bytes_per_s must be a number over 0"):
+        Rate(bytes_per_s=0)
