@@ -17,7 +17,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from quorate.core.errors import Busy, CallCycle, CallError, QuorateError, RemoteError
+from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.timers import MessageTimer
@@ -550,7 +550,11 @@ class Kernel:
         if type(to) not in (str, *_ADDRESSES):
             raise _no_address(to, "a pid, an alias or a name")
         if not isinstance(to, str) and to.node != self.name:
-            self.codec.encode_attached([message], [])
+            try:
+                self.codec.encode_attached([message], [])
+            except EncodeError:
+                self.codec.encode(message)  # its error names the part of the message
+                raise
         act = partial(self._send_late, to, message)
         if type(to) is not Pid or to.node != self.name:
             return MessageTimer(self.clock, delay_s, act)
