@@ -9,10 +9,12 @@ import typer
 from rich.console import Console
 
 from . import actors, cluster, failover, hashing, linear, members, pauses, raft_core, simulation, singletons
+from .links import comparison as links
 from .table import Row, as_json, show
 
 BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "actors": actors.run,
+    "links": links.run,
     "raft-core": raft_core.run,
     "pauses": pauses.run,
     "registry": cluster.registry,

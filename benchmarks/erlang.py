@@ -66,14 +66,19 @@ async def global_figures(rounds: int) -> dict[str, list[float]]:
 
 async def server_figures(rounds: int, calls: int, count: int) -> dict[str, list[float]]:
     """Return the figures of `singletons.py` for servers with global names. The `count` servers start one after another."""
+    return await module_figures("cell", SERVERS, f"cell:main({rounds}, {calls}, {count}).")
+
+
+async def module_figures(module: str, source: str, program: str, peers: str = "bc") -> dict[str, list[float]]:
+    """Compile a module, and run a program that uses it. See `_figures`."""
     with TemporaryDirectory() as folder:
-        (Path(folder) / "cell.erl").write_text(SERVERS)
-        await asyncio.to_thread(subprocess.run, ["erlc", "cell.erl"], cwd=folder, check=True)
-        return await _figures(f"cell:main({rounds}, {calls}, {count}).", ERL_FLAGS=f"-pa {folder}")
+        (Path(folder) / f"{module}.erl").write_text(source)
+        await asyncio.to_thread(subprocess.run, ["erlc", f"{module}.erl"], cwd=folder, check=True)
+        return await _figures(program, peers, ERL_FLAGS=f"-pa {folder}")
 
 
-async def _figures(program: str, **variables: str) -> dict[str, list[float]]:
-    """Run a program on the first of three nodes, and return the JSON that it prints."""
+async def _figures(program: str, peers: str = "bc", **variables: str) -> dict[str, list[float]]:
+    """Run a program on node `a`, and return the JSON that it prints. Each letter of `peers` names another node."""
     environment = {
         **os.environ,
         **variables,
@@ -86,7 +91,7 @@ async def _figures(program: str, **variables: str) -> dict[str, list[float]]:
     )
     running.append(epmd)
     try:
-        running += [await _erl(name, "ok.", environment) for name in ("b", "c")]
+        running += [await _erl(name, "ok.", environment) for name in peers]
         measuring = await _erl("a", program, environment)
         running.append(measuring)
         output, _ = await asyncio.wait_for(measuring.communicate(), 120)
