@@ -35,6 +35,7 @@ from .errors import (
     HandlerExists,
     HandshakeFailed,
     LinkError,
+    LinkForbidden,
     LocalNameTaken,
     MailboxFull,
     NameInUse,
@@ -43,6 +44,7 @@ from .errors import (
     NoProcess,
     NoSuchChild,
     NotCallable,
+    NotConnected,
     OtherCluster,
     QuorateError,
     RemoteError,
@@ -64,6 +66,7 @@ from .processes.config import MailboxLimit, MailboxPolicy, ProcessConfig
 from .processes.process import Process
 from .processes.proxy import start_proxy
 from .processes.status import ProcessInfo, ServerStatus
+from .processes.tasks.multicall import NodeResults
 from .processes.tasks.task import Task
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import (
@@ -181,6 +184,7 @@ __all__ = [
     "LaneStats",
     "LinkConfig",
     "LinkError",
+    "LinkForbidden",
     "LinkLayer",
     "LinkListener",
     "LinkStats",
@@ -200,8 +204,10 @@ __all__ = [
     "NodeDown",
     "NodeLost",
     "NodeName",
+    "NodeResults",
     "NodeUp",
     "NotCallable",
+    "NotConnected",
     "OtherCluster",
     "PartitionSupervisor",
     "Partitions",

@@ -12,6 +12,7 @@ QuorateError
 │   ├── CallTimeout         no reply in time: the outcome is unknown
 │   ├── NoProcess           there is no such process; nothing happened
 │   ├── NodeDown            the link to the node was lost: the outcome is unknown
+│   │   └── NotConnected    (also a LinkError) there is no link to the node; nothing was sent
 │   ├── CalleeExited        the callee exited before it replied: the outcome is unknown
 │   ├── CallCycle           the call would have waited for itself; nothing happened
 │   ├── NotCallable         there is no such public method; nothing happened
@@ -33,6 +34,7 @@ QuorateError
 │   ├── VersionMismatch     the peer supports none of this node's protocol versions
 │   ├── NameInUse           a live node with that name is already connected
 │   ├── OtherCluster        the peer belongs to another cluster
+│   ├── LinkForbidden       the topology of this node or of the peer does not allow the link
 │   └── HandshakeFailed     the peer disconnected, timed out or sent an invalid handshake
 └── (other packages add their own branches in their `errors.py`)
 """
@@ -97,7 +99,7 @@ class NoProcess(CallError):
 
 
 class NodeDown(CallError):
-    """The link to the callee's node was lost. The outcome is unknown."""
+    """The link to the callee's node was lost. The outcome is unknown, unless this is a `NotConnected`."""
 
 
 class CalleeExited(CallError):
@@ -207,6 +209,14 @@ class LinkError(QuorateError):
     """A connection to a peer could not be made. If it was `refused`, nothing listens at that address."""
 
     refused = False
+
+
+class NotConnected(NodeDown, LinkError):
+    """There is no link to the node, because it cannot be reached or a topology forbids it. Nothing was sent."""
+
+
+class LinkForbidden(LinkError):
+    """The topology of this node or of the peer does not allow a link between them."""
 
 
 class CookieMismatch(LinkError):

@@ -13,13 +13,22 @@ import asyncio
 import contextvars
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, TypeVarTuple, cast, overload
 
 from .admin.server import AdminServer
 from .distribution.remote import RemoteProcesses
-from .errors import ApplicationFailed, ConfigError, DecodeError, LinkError, NoProcess, NotCallable
+from .errors import (
+    ApplicationFailed,
+    ConfigError,
+    DecodeError,
+    LinkError,
+    NoProcess,
+    NotCallable,
+    NotConnected,
+)
 from .lanes.signal_lane import SignalLane
 from .links.connection import Connection
 from .links.endpoint import Endpoint
@@ -30,6 +39,7 @@ from .processes.crash_report import describe_process
 from .processes.kernel import Kernel
 from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
+from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import Runtime
 from .runtime.safe_logger import SafeLogger
@@ -54,8 +64,11 @@ log = SafeLogger("quorate.node")
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 S = TypeVar("S", bound=GenServer)
 NodeEvent = NodeUp | NodeLost
+
+LOOK_S = 0.1  # how often `connect` looks whether a topology has refused the link
 
 
 class LinkLayer(Protocol):
@@ -71,7 +84,11 @@ class LinkLayer(Protocol):
 
     def connect(self, peer_name: str) -> None: ...
 
+    def relax(self, peer_name: str) -> None: ...
+
     def reach(self, peer_name: str) -> SignalLane | None: ...
+
+    def forbidden(self, peer_name: str) -> LinkError | None: ...
 
     def connected(self) -> Mapping[str, Peer]: ...
 
@@ -169,6 +186,7 @@ class ProcessNode:
         self._applications = Applications(kernel, self, self.application_failed)
         if self._links is not None:
             self._remote.reach = self._links.reach
+            self._remote.forbidden = self._links.forbidden
             await self._links.start()
 
     async def close(self) -> None:
@@ -318,6 +336,17 @@ class ProcessNode:
         """Runs functions as processes and awaits their results: `await node.tasks.run(fn, *args)`. See `Tasks`."""
         return Tasks(self.kernel)
 
+    async def multicall(
+        self,
+        nodes: Iterable[str],
+        fn: Callable[[*Ts], Awaitable[R]],
+        /,
+        *args: *Ts,
+        timeout_s: float | None = 5.0,
+    ) -> NodeResults[R]:
+        """Run an exported function on several nodes concurrently, and return the result of each. See `Tasks.multicall`."""
+        return await self.tasks.multicall(nodes, fn, *args, timeout_s=timeout_s)
+
     @property
     def sys(self) -> Sys:
         """Inspects and controls running servers: `await node.sys.get_state(ref)`. See `Sys`."""
@@ -459,8 +488,15 @@ class ProcessNode:
         problems = {} if self._links is None else self._links.problems()
         return problems.get(str(NodeName.parse(node).address)) if problems else None
 
+    def link_forbidden(self, node: str) -> LinkError | None:
+        """Why a topology does not allow a link with a node, if that is known."""
+        return self._remote.forbidden(node)
+
     async def connect(self, node: str, timeout_s: float = 5.0) -> None:
-        """Keep a link to a node, and wait until it is up. Raises `LinkError` after `timeout_s`."""
+        """Keep a link to a node, and wait until it is up.
+
+        Raises `NotConnected`, a `LinkError`: as soon as a topology forbids the link, otherwise after `timeout_s`.
+        """
         if self._links is None:
             raise LinkError(f"node {self.name} cannot connect to {node}: it was created without a link layer")
         self._links.connect(node)
@@ -471,11 +507,17 @@ class ProcessNode:
         try:
             async with timeout(self.runtime.clock, timeout_s):
                 while node not in self._remote.linked():
-                    await up.wait()
+                    with suppress(TimeoutError):
+                        async with timeout(self.runtime.clock, LOOK_S):
+                            await up.wait()
+                    up.clear()
+                    if (forbidden := self.link_forbidden(node)) is not None:
+                        self._links.relax(node)
+                        raise NotConnected(f"{forbidden}, so nothing was sent")
         except TimeoutError:
             problem = self.link_problem(node)
             why = f" ({problem})" if problem is not None else ""
-            raise LinkError(
+            raise NotConnected(
                 f"no link to {node} within {timeout_s:g} s{why}; this node keeps trying"
             ) from None
         finally:

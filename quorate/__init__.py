@@ -72,11 +72,13 @@ from quorate.core import (
     NameInUse,
     NodeDown,
     NodeLost,
+    NodeResults,
     NodeUp,
     NoHandler,
     NoProcess,
     NoSuchChild,
     NotCallable,
+    NotConnected,
     Partitions,
     PartitionSupervisor,
     Pid,
@@ -145,6 +147,7 @@ from .loop import run
 from .members import Member
 from .node import Health, Node
 from .presets import Preset
+from .topology import NodeInfo, Topology
 
 __version__ = "0.1.0"
 
@@ -218,10 +221,13 @@ __all__ = [
     "NoSuchChild",
     "Node",
     "NodeDown",
+    "NodeInfo",
     "NodeLost",
+    "NodeResults",
     "NodeUp",
     "NotASingleton",
     "NotCallable",
+    "NotConnected",
     "NotLocal",
     "OutcomeUnknown",
     "Overloaded",
@@ -267,6 +273,7 @@ __all__ = [
     "Timing",
     "TooLarge",
     "TooManyChildren",
+    "Topology",
     "TraceEvent",
     "VersionMismatch",
     "Versioned",

@@ -344,11 +344,11 @@ class _Wire:
         kept, self._kept = self._kept, set(nodes) - {self._node.name}
         for name in sorted(self._kept - kept):
             try:
-                self._links.connect(name)
+                self._links.connect(name, user="store")
             except ConfigError as error:  # a member of the cluster that no node can be, from a faulty peer
                 log.error("cannot connect to a member of the cluster: %s", error)
         for name in sorted(kept - self._kept - self._contacts):
-            self._links.relax(name)
+            self._links.relax(name, user="store")
 
     def joined(self, cluster_id: bytes) -> None:
         self._links.join(cluster_id)

@@ -8,6 +8,7 @@ from quorate.consensus import Event, KeyValue, Store, Watch
 from quorate.core import Codec, ConfigError, DecodeError, NodeName
 from quorate.core.values.address import is_loopback
 from quorate.registry import MEMBERS, Labels, decode_member
+from quorate.registry.records.members import member_key
 
 log = logging.getLogger("quorate.node")
 
@@ -45,6 +46,10 @@ class Members:
         """All members as this node last knew, by name."""
         found = [self._read(item) for item in self._store.peek_range(MEMBERS).value]
         return sorted((member for member in found if member is not None), key=lambda member: member.node)
+
+    def get(self, node: str) -> Member | None:
+        """The member with this name, as this node last knew."""
+        return self._read(self._store.peek(member_key(node)).value)
 
     def monitor(self, callback: Callable[[Member | None, Member | None], object]) -> Watch:
         """Call `callback(before, now)` for each change. `before` is None for a new member, `now` for one that is gone."""

@@ -22,6 +22,7 @@ from quorate.consensus import (
     MESSAGE_LIMIT_BYTES,
     SNAPSHOT_AFTER_BYTES,
     DataDir,
+    MemberStore,
     NoQuorum,
     Store,
     Timing,
@@ -84,6 +85,8 @@ from .members import Member, Members, checked_labels, warn_of_loopback
 from .operations import Operations
 from .outage import Outage, cookie_refused, until_available, what_is_missing
 from .presets import Preset, times_of
+from .topology.keeper import TopologyKeeper
+from .topology.policy import NodeInfo, Rule, Topology
 from .watchdog.keeper import WatchdogKeeper, require_watchable
 
 log = logging.getLogger("quorate.node")
@@ -135,6 +138,8 @@ class Node(ProcessNode):
     * `weight`: this node's share of the singletons, 0 for none.
     * `roles`, `zone`, `version`, `tags`: for placement (`docs/placement.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
+    * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, a `Topology`,
+      or a function `allows(here, there)`. See `docs/links.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
@@ -173,6 +178,7 @@ class Node(ProcessNode):
         zone: str = "",
         version: str = "",
         tags: Mapping[str, str] | None = None,
+        topology: Topology | Rule | str = "on-demand",
         listen_host: str | None = None,
         preset: Preset | str = Preset.LAN,
         timing: Timing | None = None,
@@ -242,8 +248,12 @@ class Node(ProcessNode):
             )
         self._states = None if self._on_voters else state_store(states) if isinstance(states, str) else states
         self._closes_states = isinstance(states, str)
-        self._weight = weight
+        policy = Topology.of(topology)
+        self._hidden = not policy.listed
+        self._weight = 0.0 if self._hidden else weight
         self._labels = checked_labels(roles, zone, version, tags or {})
+        here = NodeInfo(self.name, frozenset(roles), zone, dict(self._labels.tags), self._setup.keeps_log)
+        self._topology = TopologyKeeper(policy, here)
         self._to_start = tuple(applications)
         for thing in exports:
             self.export(thing)
@@ -446,13 +456,17 @@ class Node(ProcessNode):
             discovery=None if isinstance(self._setup.engine, EtcdAddress) else self._discovery,
             config=self._link_config,
             features=self._features,
-            on_demand=not self._setup.keeps_log and self._setup.joins,
+            on_demand=self._hidden or (not self._setup.keeps_log and self._setup.joins),
+            policy=self._topology,
         )
         self.attach(self._layer)
         await super().open()
+        self._topology.here = replace(self._topology.here, name=self.name)  # with the port
         self._store = await open_store(
             self, self._layer, self._data_dir, self._setup, self._timing, self._snapshot_after_bytes
         )
+        replicas = self._store.replicas if isinstance(self._store, MemberStore) else tuple
+        self._topology.start(self._layer, Members(self._store, self.kernel.codec), replicas)
         self._store.subscribe_failure(self._has_failed)
         if self._watched and isinstance(self._store, StoreClient):
             self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, runtime.clock)
@@ -471,7 +485,7 @@ class Node(ProcessNode):
             disk=runtime.disk if self._data_dir is not None else None,
             weight=self._weight,
             labels=self._labels,
-            listed=self.listed,
+            listed=self.listed and not self._hidden,
             states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )
@@ -515,6 +529,7 @@ class Node(ProcessNode):
             self._closes_states = False
             await self._states.close()
         await self._stop_processes()
+        self._topology.stop()
         if self._registry is not None:
             await self._registry.close()
         if self._store is not None:

@@ -60,6 +60,7 @@ class Refusal(IntEnum):
     DRAINING = 4
     UNWANTED = 5  # the acceptor has called `disconnect` for the dialer
     OTHER_CLUSTER = 6
+    TOPOLOGY = 7
 
 
 class Failure(Enum):

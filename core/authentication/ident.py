@@ -28,7 +28,7 @@ class Ident:
     `lost` is the token of the last link with this peer that the sender has lost (b"": none). `cluster` is the id of the
     cluster whose store the sender has a part in (b"": none yet), and `led` says whether it knows a leader there. A
     `temporary` node has a random port, and does not come back under this name. An `on_demand` node links with others only
-    while it needs them, and they do not dial it again.
+    while it needs them, and they do not dial it again. The `description` is for the peer's `LinkPolicy`.
     """
 
     name: str
@@ -44,6 +44,7 @@ class Ident:
     led: bool = False
     temporary: bool = False
     on_demand: bool = False
+    description: bytes = b""
 
     def encode(self) -> bytes:
         """Return the message as bytes."""
@@ -62,6 +63,7 @@ class Ident:
                 "led": self.led,
                 "temporary": self.temporary,
                 "on_demand": self.on_demand,
+                "description": self.description,
             }
         )
 
@@ -85,6 +87,7 @@ class Ident:
             led=value.get("led") is True,
             temporary=value.get("temporary") is True,
             on_demand=value.get("on_demand") is True,
+            description=found if isinstance(found := value.get("description"), bytes) else b"",
         )
 
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from quorate.core.errors import EncodeError, NodeDown
+from quorate.core.errors import EncodeError, LinkError, NodeDown, NotConnected
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Caller, DownCallback, Origin, PendingCall, Request, no_process
@@ -46,6 +46,7 @@ class RemoteProcesses:
         self.incoming: Incoming
         self.start_exported: Starter
         self.reach: Callable[[str], SignalLane | None] = lambda _: None  # see `Links.reach`
+        self.forbidden: Callable[[str], LinkError | None] = lambda _: None  # see `Links.forbidden`
         self.peers: dict[str, PeerState] = {}
         self.calls = PendingCalls(entropy)
         self._aftermaths = Aftermaths(lambda steps: self.kernel.in_slices(steps))
@@ -358,8 +359,8 @@ class RemoteProcesses:
         """See `Remote`."""
         return target in self.incoming.ended
 
-    def _not_linked(self, node: str) -> NodeDown:
-        return NodeDown(f"there is no link to {node}, so nothing was sent")
+    def _not_linked(self, node: str) -> NotConnected:
+        return NotConnected(f"{self.forbidden(node) or f'there is no link to {node}'}, so nothing was sent")
 
     # -- calls whose replies come later --------------------------------------------------------------------
 

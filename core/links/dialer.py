@@ -33,6 +33,7 @@ from quorate.core.errors import (
     CookieMismatch,
     HandshakeFailed,
     LinkError,
+    LinkForbidden,
     NameInUse,
     OtherCluster,
     VersionMismatch,
@@ -52,6 +53,7 @@ from .target import Target
 log = logging.getLogger("quorate.links")
 
 ABSENT_S = 5.0  # an unreachable peer may still be starting, so warnings wait for this long
+NAMES_LIMIT = 4096  # of targets, beyond which none are learned from peers
 MENTIONED_LIMIT = 32  # concurrent dials of nodes that only other nodes have named
 _MENTIONED_REST_S = 30.0  # between dials of such a node, once it has been absent for long
 _DROPPED_LIMIT = 1000  # of dropped targets whose problems are remembered
@@ -101,7 +103,13 @@ def handshake_error(address: Address, failed: Failed) -> LinkError:
             )
         case Refusal.OTHER_CLUSTER:
             return _other_cluster(address)
+        case Refusal.TOPOLOGY:
+            return LinkForbidden(f"the topology of {address} does not allow a link with this node")
     return HandshakeFailed(f"the handshake with {address} failed: {failed.detail}")
+
+
+def forbidden_here(name: str) -> LinkForbidden:
+    return LinkForbidden(f"the topology of this node does not allow a link with {name}")
 
 
 def _other_cluster(address: Address, cluster: bytes = b"", led: bool = False) -> OtherCluster:
@@ -311,7 +319,8 @@ class Dialer:
 
     def linked(self, peer: Peer) -> None:
         """A link was made by either side. Add a target, so that this node redials after a loss."""
-        if not (peer.on_demand or self._endpoint.on_demand):
+        has_room = len(self) < NAMES_LIMIT or peer.address in self._targets
+        if has_room and not (peer.on_demand or self._endpoint.on_demand):
             self.add(peer.address, peer.name)
         for target in (*self._targets.values(), *self._dropped.values()):
             if target.name == peer.name:
@@ -338,6 +347,11 @@ class Dialer:
                     target.heard_at = self._clock.monotonic()
                 target.settled = target.settled or stood_s > target.waited_s
                 target.changed.set()
+
+    def problem(self, address: Address) -> LinkError | None:
+        """Return the error of the last dial of this address, if it failed."""
+        target = self._targets.get(address) or self._dropped.get(address)
+        return None if target is None else target.problem
 
     def problems(self) -> Iterable[tuple[Address, LinkError]]:
         """Return the addresses whose last dial failed, with the errors. Dropped targets count if the problem was logged."""
@@ -574,6 +588,8 @@ class Dialer:
         refusal = self._policy.refusal(ident)
         if refusal is Refusal.OTHER_CLUSTER:
             raise _other_cluster(target.address, ident.cluster, ident.led)
+        if refusal is Refusal.TOPOLOGY:
+            raise forbidden_here(ident.name)
         if refusal is not None:
             raise HandshakeFailed(
                 f"this node refuses links with {ident.name}, because disconnect() was called here or this node is stopping"

@@ -27,6 +27,7 @@ class Endpoint:
     led: bool = False
     temporary: bool = False
     on_demand: bool = False
+    description: bytes = b""
     server_ssl: ssl.SSLContext | None = None
     client_ssl: ssl.SSLContext | None = None
     counters: LinkCounters = field(default_factory=LinkCounters)
@@ -55,6 +56,7 @@ class Endpoint:
             led=self.led,
             temporary=self.temporary,
             on_demand=self.on_demand,
+            description=self.description,
         )
 
     def belongs_elsewhere(self, cluster: bytes) -> bool:

@@ -21,7 +21,7 @@ from quorate.core.authentication.cookie import WEAK_BYTES
 from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
 from quorate.core.discovery.discovery import Discovery
-from quorate.core.errors import ConfigError, DecodeError, LinkError
+from quorate.core.errors import ConfigError, DecodeError, LinkError, LinkForbidden
 from quorate.core.lanes.rate import Rate
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
@@ -34,14 +34,26 @@ from quorate.core.values.packing import pack, unpack
 from .acceptor import Acceptor
 from .config import LinkConfig
 from .connection import Connection, LinkCounters
-from .dialer import Dialer
+from .dialer import NAMES_LIMIT, Dialer, forbidden_here
 from .endpoint import Endpoint
 from .link import Handler, Link, Peer
 from .peer_table import PeerEntry, PeerTable
 
 log = logging.getLogger("quorate.links")
 
-_NAMES_LIMIT = 4096  # of nodes learned from peers
+_TARGETS_LIMIT = (
+    2 * NAMES_LIMIT
+)  # so the names that peers send leave room for nodes that have signals waiting
+
+
+class LinkPolicy(Protocol):
+    """Decides with which peers a node may link. Its methods run on the event loop, and must not raise."""
+
+    description: bytes  # of this node, for the policies of its peers
+
+    def allows(self, name: str, description: bytes | None) -> bool:
+        """Whether this node may link with a peer. Before a dial there is no `description`; if in doubt, return True."""
+        ...
 
 
 class LinkListener(Protocol):
@@ -89,7 +101,7 @@ class Links:
     it was neither linked nor mentioned for `LinkConfig.forget_s`. A node that is `on_demand` links only with its seeds, with
     peers passed to `connect`, and with those that it has something to send to (`reach`); no other node is told of it. It uses
     the `discovery` until it has joined a cluster, and whenever it has lost all links with nodes that keep the store.
-    `cluster` is as for `join`. With `server_ssl` and `client_ssl`, all connections
+    `cluster` is as for `join`. Without a `policy`, all links are allowed. With `server_ssl` and `client_ssl`, all connections
     use TLS. Raises `ConfigError` for an invalid name or an empty cookie.
     """
 
@@ -106,6 +118,7 @@ class Links:
         features: frozenset[str] = frozenset(),
         cluster: bytes = b"",
         on_demand: bool = False,
+        policy: LinkPolicy | None = None,
         discovery: Discovery | None = None,
         server_ssl: ssl.SSLContext | None = None,
         client_ssl: ssl.SSLContext | None = None,
@@ -122,10 +135,12 @@ class Links:
             features=features,
             cluster=cluster,
             on_demand=on_demand,
+            description=b"" if policy is None else policy.description,
             server_ssl=server_ssl,
             client_ssl=client_ssl,
         )
         self._listener = listener
+        self._policy = policy
         self._discovery = discovery
         self._peers = PeerTable(self._entry_removed)
         self._dialing = Dialer(self._endpoint, self._peers, self)
@@ -133,6 +148,7 @@ class Links:
         self._told = 0  # how many times `_send_names_again` has sent the names of linked nodes
         self._timer: Timer | None = None
         self._unwanted: set[str] = set()
+        self._users: dict[str, set[str]] = {}  # by peer: see `connect`
         self._awaited: dict[str, AwaitedLane] = {}  # by peer: signals that wait for a link
         self._rates: dict[tuple[str, Lane], Rate | None] = {}  # that replace those of the config
         self._last_link_number = 0
@@ -279,13 +295,26 @@ class Links:
     def stats(self) -> dict[str, LinkStats]:
         return {link.peer.name: link.stats() for link in self._peers.links()}
 
-    def connect(self, peer_name: str) -> None:
-        """Dial this peer now, and again whenever it is not linked. Undoes `disconnect`.
+    def forbidden(self, peer_name: str) -> LinkForbidden | None:
+        """Return why a policy does not allow a link with this peer, as far as that is known without another dial."""
+        if self.peer(peer_name) is not None:
+            return None
+        if not self._allows(peer_name):
+            return forbidden_here(peer_name)
+        try:
+            problem = self._dialing.problem(NodeName.parse(peer_name).address)
+        except ConfigError:
+            return None
+        return problem if isinstance(problem, LinkForbidden) else None
+
+    def connect(self, peer_name: str, *, user: str = "program") -> None:
+        """Dial this peer now, and again whenever it is not linked, until each `user` has called `relax`. Undoes `disconnect`.
 
         Raises `ConfigError` for an invalid name.
         """
         name = NodeName.parse(peer_name)
         self._unwanted.discard(peer_name)
+        self._users.setdefault(peer_name, set()).add(user)
         target = self._dialing.add(name.address, peer_name, wanted=True)
         if target is not None:
             self._dialing.nudge(target)
@@ -293,8 +322,8 @@ class Links:
     def reach(self, peer_name: str) -> SignalLane | None:
         """Make a link because there are signals for this peer, which has none. They may wait in the lane that is returned.
 
-        If no link can be made, the listener gets `not_reached`. Returns None if that has just happened, or if a link was
-        lost and this node is trying to replace it.
+        If no link can be made, the listener gets `not_reached`. Returns None if that has just happened, if a link was
+        lost and this node is trying to replace it, or if the policy forbids it.
         """
         lane = self._awaited.get(peer_name)
         if lane is None and not self._stopping and peer_name not in self._unwanted:
@@ -302,17 +331,22 @@ class Links:
                 name = NodeName.parse(peer_name)
             except ConfigError:
                 return None
-            if len(self._dialing) < _NAMES_LIMIT and self._dialing.reach(name):
+            if len(self._dialing) < _TARGETS_LIMIT and self._allows(peer_name) and self._dialing.reach(name):
                 lane = self._awaited[peer_name] = AwaitedLane(peer_name, self._endpoint.config)
         return lane
 
-    def relax(self, peer_name: str) -> None:
+    def relax(self, peer_name: str, *, user: str = "program") -> None:
         """Undo `connect`: this peer may be forgotten if it is absent for long, unless it is a seed."""
-        self._dialing.relax(peer_name, self._seeds)
+        users = self._users.get(peer_name, set())
+        if users == {user}:
+            del self._users[peer_name]
+            self._dialing.relax(peer_name, self._seeds)
+        users.discard(user)
 
     def disconnect(self, peer_name: str) -> None:
         """Close the link with this peer, stop dialling it, and refuse its connections until `connect`."""
         self._unwanted.add(peer_name)
+        self._users.pop(peer_name, None)
         self._dialing.remove(peer_name)
         self.not_reached(peer_name)
         self.evict(peer_name, f"{self.name} called disconnect()")
@@ -347,7 +381,9 @@ class Links:
             return Refusal.DRAINING
         if self._endpoint.belongs_elsewhere(ident.cluster):
             return Refusal.OTHER_CLUSTER
-        return Refusal.UNWANTED if ident.name in self._unwanted else None
+        if ident.name in self._unwanted:
+            return Refusal.UNWANTED
+        return None if self._allows(ident.name, ident.description) else Refusal.TOPOLOGY
 
     def establish(self, entry: PeerEntry, ident: Ident, control: Connection, signals: Connection) -> None:
         """Both lanes have finished their handshakes: create the link and report it."""
@@ -420,8 +456,8 @@ class Links:
             log.warning("%s: %s sent an invalid list of nodes", self.name, link.peer.name)
             return
         invalid: list[ConfigError] = []
-        for name in names[:_NAMES_LIMIT]:
-            if isinstance(name, str) and name not in self._unwanted and len(self._dialing) < _NAMES_LIMIT:
+        for name in names[:NAMES_LIMIT]:
+            if isinstance(name, str) and name not in self._unwanted and len(self._dialing) < NAMES_LIMIT:
                 try:
                     self._dialing.add(NodeName.parse(name).address, name, mentioned=True)
                 except ConfigError as error:
@@ -436,6 +472,9 @@ class Links:
             )
 
     # -- internal ------------------------------------------------------------------------------------------
+
+    def _allows(self, name: str, description: bytes | None = None) -> bool:
+        return self._policy is None or self._policy.allows(name, description)
 
     def _introduce(self, link: Link) -> None:
         """Send the names of linked nodes to the new peer, and its name to them."""

@@ -14,6 +14,8 @@ from .arbitration import Attempt
 from .connection import Connection
 from .link import Link
 
+LOST_LIMIT = 4096  # peers whose last lost link is remembered
+
 
 @dataclass(slots=True, eq=False)
 class PeerEntry:
@@ -77,7 +79,10 @@ class PeerTable:
             return False
         del self._peers[entry.name]
         if entry.link is not None:
+            self.forget(entry.name)  # so that the oldest loss comes first
             self._lost[entry.name] = entry.attempt.token
+            if len(self._lost) > LOST_LIMIT:
+                self.forget(next(iter(self._lost)))
         self._freed(entry)
         return True
 

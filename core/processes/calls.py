@@ -237,5 +237,5 @@ class Remote(Protocol):
     def reply_to(self, origin: Origin) -> Caller: ...
 
     def expect(self, node: str, pending: PendingCall) -> int:
-        """Register a call to a node, and return the number for its reply. Raises `NodeDown` if there is no link."""
+        """Register a call to a node, and return the number for its reply. Raises `NotConnected` if there is no link."""
         ...

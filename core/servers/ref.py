@@ -57,7 +57,7 @@ class Ref(Generic[S_co]):
     ) -> Any:
         """Call a method and wait for its result: `await ref.call(Counter.incr, by=2)`.
 
-        Raises `CallTimeout` after 5 s (see `within`), `NoProcess`, `NodeDown`, `CalleeExited`, `CallCycle`,
+        Raises `CallTimeout` after 5 s (see `within`), `NoProcess`, `NodeDown` (or `NotConnected`), `CalleeExited`, `CallCycle`,
         `NotCallable`, and `RemoteError` if the method raised. If the arguments cannot be sent to another
         node, it raises `EncodeError`, `TooLarge` or `Busy`.
 

@@ -164,6 +164,13 @@ def node(
             help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
         ),
     ] = None,
+    topology: Annotated[
+        str,
+        typer.Option(
+            help="Who links with whom: on-demand, full-mesh, hidden, roles:web+jobs,jobs+jobs, or module:name of your own.",
+            metavar="POLICY",
+        ),
+    ] = "on-demand",
     watchdog: Annotated[
         bool,
         typer.Option(
@@ -208,6 +215,7 @@ def node(
         tags=tags_of(tag),
         metrics=metrics,
         listen_host=listen_host,
+        topology=topology,
         watchdog=watchdog,
         drain_s=drain_s,
         json=json,

@@ -22,6 +22,7 @@ from quorate.core.runtime.systemd import ServiceManager
 from quorate.discovery import parse
 from quorate.node import Node
 from quorate.registry import DrainReport
+from quorate.topology import Topology
 
 from .connect import DRAIN_S
 from .failures import DONE, INTERRUPTED, CommandFailed
@@ -55,6 +56,7 @@ class NodeOptions:
     version: str = ""
     metrics: str | None = None
     tags: dict[str, str] = field(default_factory=dict)
+    topology: str = "on-demand"
     listen_host: str | None = None
     watchdog: bool = False
     drain_s: float = DRAIN_S
@@ -121,6 +123,7 @@ async def serve(options: NodeOptions) -> int:
         zone=options.zone,
         version=options.version,
         tags=options.tags,
+        topology=_topology(options.topology),
         listen_host=options.listen_host,
         preset=options.preset,
         watchdog=options.watchdog,
@@ -159,6 +162,12 @@ async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
     finally:
         await asyncio.to_thread(server.shutdown)
         server.server_close()
+
+
+def _topology(text: str) -> Topology:
+    """Return the policy that is named, or import it from `module:name`. Raises `ConfigError`."""
+    imported = ":" in text and not text.startswith("roles:")
+    return Topology.of(load_all("--topology", [text])[0] if imported else text)
 
 
 def _application(found: Any) -> Application:

@@ -60,6 +60,7 @@ class Failure(Enum):
     UNKNOWN = "unknown"  # the link to the owner was lost: it may or may not have been handled
     CLOSED = "closed"  # the node is stopping: it was not handled
     NO_OWNER = "no owner"  # the singleton does not start: it was not handled
+    FORBIDDEN = "forbidden"  # a topology does not allow a link with the owner: it was not handled
     REMOVED = "removed"  # there is no such singleton any more: it was not handled
 
 
@@ -147,14 +148,19 @@ class Route:
 
     def refuse_calls(self) -> list[Effect]:
         """Fail all calls that wait for an owner. Messages that need no reply keep waiting."""
-        if self._phase is not Phase.IDLE:
-            return []
+        return self._refuse_calls(Failure.NO_OWNER) if self._phase is Phase.IDLE else []
+
+    def owner_forbidden(self) -> list[Effect]:
+        """This node may not link with the owner: fail the calls that wait. Other messages wait for another owner."""
+        return self._refuse_calls(Failure.FORBIDDEN)
+
+    def _refuse_calls(self, failure: Failure) -> list[Effect]:
         refused = [message for message in self._bounced.values() if message.call]
         for message in refused:
             del self._bounced[message.sequence]
         refused += [RoutedMessage(0, body, call) for body, call in self._held if call]
         self._held = deque((body, call) for body, call in self._held if not call)
-        return [Fail(message, Failure.NO_OWNER) for message in refused]
+        return [Fail(message, failure) for message in refused]
 
     def sent(self, sequence: int) -> RoutedMessage | None:
         """The call with this sequence, if it is in flight."""

@@ -26,6 +26,7 @@ from quorate.core import (
     NodeDown,
     NoProcess,
     NotCallable,
+    NotConnected,
     Pid,
     ProcessNode,
     Ref,
@@ -56,7 +57,7 @@ AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover,
 CLOSED_AT_ONCE = 100  # proxies stopped in one turn of the loop
 GONE_AFTER_S = 0.3  # how long a host whose session has ended may take to return unhandled messages
 REPEATS = 5  # of an idempotent call: it may be the call itself that ends one owner after the other
-_NOT_HANDLED = (NoProcess, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
+_NOT_HANDLED = (NoProcess, NotConnected, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -101,12 +102,12 @@ class SingletonRef(Ref[S_co]):
         for _ in range(1 + REPEATS):
             try:
                 return await call(ref)
-            except (NodeDown, CalleeExited) as error:
-                unknown = error
             except _NOT_HANDLED as error:
                 if unknown is None:
                     raise
                 raise unknown from error  # an earlier attempt may have had an effect
+            except (NodeDown, CalleeExited) as error:
+                unknown = error
             if limit_s is not None:
                 if (left_s := began + limit_s - clock.monotonic()) <= 0:
                     break
@@ -319,6 +320,10 @@ class SingletonProxy:
                 self._fail(effect)
         if self.route.phase in UNSETTLED:
             self.router.unsettled[self.name] = self
+            if self.route.waiting and self._forbidden() is not None:
+                for effect in self.route.owner_forbidden():
+                    assert isinstance(effect, Fail)
+                    self._fail(effect)
         else:
             self.router.unsettled.pop(self.name, None)
         if self.name in self.router.removed:
@@ -331,6 +336,11 @@ class SingletonProxy:
                 assert isinstance(effect, Fail)
                 self._fail(effect)
         self.process.eased()
+
+    def _forbidden(self) -> Exception | None:
+        """Why this node may not link with the owner, if that is so."""
+        owner, node = self.router.directory.owners.get(self.name), self.router.node
+        return None if owner is None or owner.node == node.name else node.link_forbidden(owner.node)
 
     def close(self) -> None:
         """The node is stopping: fail the calls that wait."""
@@ -386,6 +396,11 @@ class SingletonProxy:
             )
         elif effect.failure is Failure.REMOVED:
             pending.fail(NoProcess(f"the singleton {self.term!r} was removed, so the call was not handled"))
+        elif effect.failure is Failure.FORBIDDEN:
+            text = (
+                f"{self._forbidden()}, so nothing was sent to the singleton {self.term!r}, which runs there"
+            )
+            pending.fail(NotConnected(text))
         elif effect.failure is Failure.NO_OWNER:
             why = self.router.directory.failures[self.name]
             what, when = "does not start", f"{why.retry_s:.1f} s"

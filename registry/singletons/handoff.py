@@ -9,7 +9,8 @@
 
 If `hand_over()` raises, the process is stopped, and the singleton starts again from its checkpoint. If anything else
 fails before 5, it takes its state back and continues. If the outcome of 5 is unknown, the source first renews its own
-record, so that a late commit can only fail. The ownership machine decides each next step.
+record, so that a late commit can only fail. The ownership machine decides each next step. If a topology forbids a link
+between the two nodes, the move does not begin.
 
 A state that fits into the store becomes the checkpoint in 5. A larger one is sent in parts (`routing/bulk.py`). The source writes it to
 its disk before 5, and the store lists it as missing. The target writes it to its own disk while the singleton runs, and only then
@@ -46,6 +47,9 @@ LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
 
 async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
     instance = runner.instance
+    if not _may_link(runner):
+        runner.send_message(runner.machine.prepare_failed, effect.fence, effect.attempt)
+        return
     if instance is None or instance.control is None or not await take_state(runner, instance, Phase.LEAVING):
         return
     assert instance.encoded is not None
@@ -53,6 +57,19 @@ async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
     runner.send_message(
         machine.handed_over if may_move else machine.cannot_move, effect.fence, effect.attempt
     )
+
+
+def _may_link(runner: RunnerBase) -> bool:
+    """Whether this node may link with the target. If not, the singleton stays here, and is not interrupted."""
+    node, target = runner.host.node, runner.machine.target
+    forbidden = None if target is None else node.link_forbidden(target.node)
+    if target is None or forbidden is None:
+        return True
+    runner.host.transport.reachable(target)  # if the target has refused, ask again for the next attempt
+    before, runner.cannot_move = runner.cannot_move, str(forbidden)
+    if before != runner.cannot_move:
+        log.warning("the singleton %r stays on %s: %s", runner.term, node.name, forbidden)
+    return False
 
 
 def _may_move(runner: RunnerBase, size: int) -> bool:

@@ -213,6 +213,12 @@ class MemoryLinks:
         self.evicted: list[str] = []
         self.awaited: dict[str, AwaitedLane] = {}
 
+    def relax(self, peer_name: str) -> None:
+        self.wanted.remove(peer_name)
+
+    def forbidden(self, peer_name: str) -> None:
+        return None
+
     async def listen(self) -> str:
         return self.node.name
 

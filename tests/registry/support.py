@@ -129,6 +129,12 @@ class WireEnd:
     def connect(self, peer_name: str) -> None:
         return
 
+    def relax(self, peer_name: str) -> None:
+        pass
+
+    def forbidden(self, peer_name: str) -> None:
+        return None
+
     def reach(self, peer_name: str) -> AwaitedLane | None:
         if self.node.name not in self.wire.dialling:
             return None

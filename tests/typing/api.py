@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, assert_type
 
-from quorate import Name, Singleton, SyncClient
+from quorate import Name, Node, Singleton, SyncClient, Topology
 from quorate.consensus import KeyValue
 from quorate.core import (
     STATE_TIMEOUT,
@@ -266,6 +266,20 @@ class Selves(GenServer):
 
     def waits(self) -> Awaitable[None]:
         return asyncio.sleep(0)
+
+
+async def multicall(node: Node) -> None:
+    async def length(text: str) -> int:
+        return len(text)
+
+    results = await node.multicall(node.nodes(), length, "one", timeout_s=1.0)
+    assert_type(results.values, dict[str, int])
+    await node.multicall(node.nodes(), length, 1)  # type: ignore[arg-type]
+
+
+def topologies() -> None:
+    Node("a@h", cookie="c", topology=lambda here, there: here.zone == there.zone)
+    Node("a@h", cookie="c", topology=Topology.by_role(("web", "jobs")))
 
 
 def records_of_the_store_are_frozen(item: KeyValue) -> None:

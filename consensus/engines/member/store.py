@@ -252,6 +252,10 @@ class MemberStore(StoreClient):
         if peer == self._source and self._cluster and not self._greeted:
             self._follow(greet=True)
 
+    def replicas(self) -> set[str]:
+        """The nodes that keep the log, with or without a vote, as far as this node knows."""
+        return set(map(name_of, self._configuration.members))
+
     def peer_down(self, peer: str) -> None:
         super().peer_down(peer)
         if peer == self._source:
@@ -268,7 +272,7 @@ class MemberStore(StoreClient):
         before, self._source = self._source, None
         if before is not None:
             super().peer_down(before)
-        known = set(map(name_of, self._configuration.members))
+        known = self.replicas()
         self._in_vain = 0 if self._was_served else self._in_vain + 1
         self._was_served = False
         if self._in_vain > len(known):  # all of them may have been replaced while this node was cut off

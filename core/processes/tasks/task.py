@@ -103,6 +103,12 @@ class Task(Generic[R_co]):
                 kernel.unlink(cell, other)
         kernel.exit(kernel.pid, self.pid, SHUTDOWN)
 
+    def _abandon(self) -> None:
+        """`cancel` the task, and drop its outcome, which an unresponsive node may never report. Do not await it afterwards."""
+        self.cancel()
+        if self._outcome.forget is not None:
+            self._outcome.forget()
+
     async def shutdown(self) -> None:
         """`cancel` the task and wait until it is done. This takes at most the exit deadline of its node (5 s)."""
         self.cancel()
@@ -126,7 +132,7 @@ class TaskResult(PendingCall):
 class TaskCell(BodyCell):
     """The process of a task. It has no mailbox, so messages to it are dropped.
 
-    If the task belongs to a stream on another node, it gets `NodeLost` messages, and exits when the link to that node
+    If the task belongs to a stream or a multicall on another node, it gets `NodeLost` messages, and exits when the link to that node
     is lost.
     """
 

@@ -1,23 +1,26 @@
-"""Starts single tasks and streams of tasks: `node.tasks` and `Process.tasks`."""
+"""Starts single tasks, streams of tasks and multicalls: `node.tasks` and `Process.tasks`."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
+from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
-from quorate.core.errors import CallTimeout, DecodeError, NotCallable, QuorateError
+from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
 from quorate.core.processes.calls import Request
 from quorate.core.processes.kernel import Kernel, node_itself
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.values.pid import SHUTDOWN, Pid
+from quorate.core.values.text import exception_parts
 
+from .multicall import NodeResults, call_all
 from .task import Task, TaskCell, TaskResult, _label, start_task
 from .task_stream import Window
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 _START, _STOP = "quorate.task.start", "quorate.task.stop"  # services of a node
@@ -46,7 +49,7 @@ class Tasks:
 
         Raises `TypeError` if `fn` is not an `async def` function, or if the arguments do not fit. On another node it
         raises `RemoteError` for that, `ConfigError` if `fn` is not exported here, `NotCallable` if it is not exported
-        there, and `NodeDown`, `CallTimeout`, `EncodeError`, `TooLarge` and `Busy`.
+        there, and `NotConnected`, `NodeDown`, `CallTimeout`, `EncodeError`, `TooLarge` and `Busy`.
         """
         owner = self._caller()
         return await self._run(fn, args, kwargs, owner)
@@ -61,7 +64,7 @@ class Tasks:
         """Run a function without a link and without a result. Returns the pid of its process."""
         if self._node == self._kernel.name:
             return start_task(self._kernel, fn, args, kwargs, None, None).pid
-        return await self._start_there(fn, args, kwargs, None, None)
+        return await self._start_there(fn, args, kwargs, None, None, self._kernel.config.call_timeout_s)
 
     @overload
     def stream(
@@ -134,6 +137,45 @@ class Tasks:
         window = Window(self._kernel, max_concurrency, timeout_s, ordered=ordered)
         return self._stream(fn, items, window, kept, keep_late=return_exceptions or on_timeout == "kill_task")
 
+    async def multicall(
+        self,
+        nodes: Iterable[str],
+        fn: Callable[[*Ts], Awaitable[R]],
+        /,
+        *args: *Ts,
+        timeout_s: float | None = 5.0,
+    ) -> NodeResults[R]:
+        """Run `await fn(*args)` as a task on each of these nodes, and return their `NodeResults` within `timeout_s` seconds.
+
+        The nodes may include this one; one that is named twice is called once. A task is shut down if its result is late,
+        if the link to its node is lost, or if the caller is cancelled. This method does not wait for that.
+        Raises `ConfigError` if `fn` is not exported here. The errors of single nodes are in the results.
+        """
+        if isinstance(nodes, str):
+            raise TypeError(f"nodes must be a list of node names, not one string: use {[nodes]}")
+        if timeout_s is not None and not timeout_s > 0:
+            raise ValueError(f"timeout_s must be over 0 seconds, not {timeout_s:g}")
+        self._kernel.exports.name_of(fn)
+        names = list(dict.fromkeys(nodes))
+        return await call_all(
+            self._kernel.clock, names, lambda node: self.on(node)._call(fn, args), timeout_s
+        )
+
+    async def _call(self, fn: Callable[..., Awaitable[R]], args: tuple[Any, ...]) -> R:
+        """Run a task and return its result, without a time limit. Its exceptions become `RemoteError` on this node too."""
+        task = None
+        try:
+            task = await self._run(fn, args, {}, None, of_node=True, patient=True)
+            await task.wait()
+            return cast("R", task._outcome.future.result())
+        except Exception as error:
+            if self._node != self._kernel.name or isinstance(error, CalleeExited):
+                raise
+            raise RemoteError(*exception_parts(error)) from error
+        finally:
+            if task is not None:
+                task._abandon()
+
     # -- starting ------------------------------------------------------------------------------------------
 
     def _caller(self) -> Pid | None:
@@ -147,7 +189,8 @@ class Tasks:
         kwargs: Any,
         owner: Pid | None,
         *,
-        of_stream: bool = False,
+        of_node: bool = False,
+        patient: bool = False,
     ) -> Task[R]:
         kernel = self._kernel
         outcome = TaskResult(kernel.loop.create_future(), _label(fn), self._node)
@@ -155,8 +198,9 @@ class Tasks:
             pid = start_task(kernel, fn, args, kwargs, outcome, owner).pid
         else:
             # A task that belongs to the node itself exits if the link is lost.
-            on_behalf = kernel.pid if of_stream else owner
-            pid = await self._start_there(fn, args, kwargs, outcome, on_behalf)
+            on_behalf = kernel.pid if of_node else owner
+            timeout_s = None if patient else kernel.config.call_timeout_s
+            pid = await self._start_there(fn, args, kwargs, outcome, on_behalf, timeout_s)
         return Task(kernel, pid, owner, outcome)
 
     async def _start_there(
@@ -166,14 +210,13 @@ class Tasks:
         kwargs: dict[str, Any],
         outcome: "TaskResult | None",
         owner: Pid | None,
+        timeout_s: float | None,
     ) -> Pid:
         kernel, name, there = self._kernel, self._kernel.exports.name_of(fn), node_itself(self._node)
-        packed = kernel.codec.encode_call(args, kwargs)
         number = kernel.remote.expect(self._node, outcome) if outcome is not None else 0
         try:
-            pid = await kernel.call(
-                there, _START, (name, packed, owner, number), {}, kernel.config.call_timeout_s
-            )
+            # The task's arguments come first, so that an `EncodeError` names them by their own positions.
+            pid = await kernel.call(there, _START, (*args, name, owner, number), kwargs, timeout_s)
         except BaseException as error:
             if outcome is not None and outcome.forget is not None:
                 outcome.forget()
@@ -198,7 +241,7 @@ class Tasks:
             while True:
                 while more and window.has_room():
                     for item in source:
-                        window.add(await self._run(fn, (item,), {}, None, of_stream=True))
+                        window.add(await self._run(fn, (item,), {}, None, of_node=True))
                         break
                     else:
                         more = False
@@ -227,8 +270,8 @@ class Tasks:
 
     def _on_start(self, request: Request) -> None:
         match request.args:
-            case (str(name), bytes(packed), (None | Pid()) as owner, int(number)):
-                args, kwargs = self._kernel.codec.decode_call(packed)
+            case (*args, str(name), (None | Pid()) as owner, int(number)):
+                kwargs = dict(request.kwargs)
             case _:
                 raise DecodeError("invalid arguments for the start of a task")
         fn = self._kernel.exports.startable(name)
@@ -240,10 +283,10 @@ class Tasks:
         origin = remote.origin(request.caller)
         if number and origin is not None:
             reply = remote.reply_to((*origin[:2], number))
-        of_stream = owner is not None and owner.serial == 0  # a node itself
-        linked_to = None if of_stream else owner
+        of_node = owner is not None and owner.serial == 0
+        linked_to = None if of_node else owner
         cell = Context().run(start_task, self._kernel, fn, tuple(args), kwargs, reply, linked_to)
-        if of_stream:
+        if of_node:
             self._kernel.monitor_nodes(cell, True)
         request.reply(cell.pid)
 

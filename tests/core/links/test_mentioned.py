@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.core import pack
-from quorate.core.links.dialer import MENTIONED_LIMIT
+from quorate.core import LinkConfig, pack
+from quorate.core.links import dialer, peer_table
+from quorate.core.links.dialer import MENTIONED_LIMIT, NAMES_LIMIT
 from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Internal, encode_frame
 from tests.core.links.support import Knot, names_of, raw_ident, raw_link, run_on, running, until
@@ -73,6 +74,50 @@ def test_few_nodes_that_only_a_peer_has_named_are_dialled_at_the_same_time() -> 
                 assert network.waiting <= MENTIONED_LIMIT + 3
             await link_of_one.close()
             await link.close()
+
+    run_on("asyncio", main())
+
+
+def test_invented_names_leave_room_for_a_node_that_signals_wait_for() -> None:
+    async def main() -> None:
+        a, b, c = names_of("abc")
+        network = Void()
+        knot = Knot(b, network=network, clock=ManualClock())
+        async with running(knot):
+            link = await raw_link(b, raw_ident(a))
+            await knot.until_linked(a)
+            invented = [f"x@10.0.0.1:{port}" for port in range(1, NAMES_LIMIT + 100)]
+            link.control.write(encode_frame(Internal.NAMES, pack(invented)))
+            await until(lambda: network.waiting >= MENTIONED_LIMIT)
+            assert len(knot.links._dialing) == NAMES_LIMIT
+            assert knot.links.reach(c) is not None
+            await link.close()
+
+    run_on("asyncio", main())
+
+
+@pytest.mark.parametrize("on_demand", [False, True])
+def test_little_is_kept_of_a_peer_that_comes_under_ever_new_names(
+    on_demand: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dialer, "NAMES_LIMIT", 5)
+    monkeypatch.setattr(peer_table, "LOST_LIMIT", 5)
+
+    async def main() -> None:
+        (b,), clock = names_of("b"), ManualClock()
+        knot = Knot(b, network=Void(), clock=clock, config=LinkConfig(forget_s=20.0))
+        async with running(knot):
+            for name in INVENTED[:12]:
+                link = await raw_link(b, raw_ident(name, on_demand=on_demand))
+                await knot.until_linked(name)
+                await link.close()
+                await knot.until_alone()
+            assert len(knot.links._dialing) == (0 if on_demand else 5)
+            assert [name for name in INVENTED if knot.links._peers.lost(name)] == INVENTED[7:12]
+            for _ in range(60):
+                clock.advance(1.0)
+                await turns(10)
+            assert len(knot.links._dialing) == 0
 
     run_on("asyncio", main())
 
