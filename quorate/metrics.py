@@ -11,11 +11,12 @@ The values are read when they are scraped, so they cost nothing in between. Each
 import asyncio
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
 from typing import NamedTuple, Self
 
 from prometheus_client import REGISTRY, CollectorRegistry
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
@@ -37,13 +38,23 @@ GAUGES = {
     "store_keys": "The number of keys in the node's copy of the store.",
     "replica_running": "1 if a node that keeps the log has replied lately. Only the leader reports it.",
     "replica_behind_entries": "The number of committed entries that a node lacks. Only the leader reports it.",
+    "clock_skew_seconds": "By how much the wall clock of the peer is ahead.",
+    "lane_queued_bytes": "What waits in the send queue.",
+}
+COUNTERS = {  # since the link was made; by the fields of `LaneStats`
+    "bytes_sent": "Bytes sent to the peer.",
+    "bytes_received": "Bytes received from the peer.",
+    "messages_sent": "Messages sent to the peer.",
+    "suspended": "How often a sender had to wait for room in the send queue.",
+    "refused": "Messages that were not sent, because the queue was full or the rate used up.",
+    "throttled_s": "Seconds for which the cap on the rate has held the lane back.",
 }
 
 
 class _Sample(NamedTuple):
     gauge: str
     value: float
-    replica: str | None = None
+    labels: Mapping[str, str] = MappingProxyType({})
 
 
 class NodeCollector(Collector):
@@ -66,17 +77,18 @@ class NodeCollector(Collector):
     def __exit__(self, *exc: object) -> None:
         self._registry.unregister(self)
 
-    def describe(self) -> list[GaugeMetricFamily]:
-        """Return all gauges, without values. A registry refuses a second collector with the same ones."""
-        return [_family(gauge) for gauge in GAUGES]
+    def describe(self) -> list[Metric]:
+        """Return all metrics, without values. A registry refuses a second collector with the same ones."""
+        return [_family(gauge) for gauge in (*GAUGES, *COUNTERS)]
 
-    def collect(self) -> list[GaugeMetricFamily]:
-        """Return the gauges that have a value now."""
-        families: dict[str, GaugeMetricFamily] = {}
-        for gauge, value, replica in self._read():
-            family = families.setdefault(gauge, _family(gauge))
-            labels = {"node": self._node.name} | ({} if replica is None else {"replica": replica})
-            family.add_sample(family.name, labels, float(value))
+    def collect(self) -> list[Metric]:
+        """Return the metrics that have a value now."""
+        families: dict[str, Metric] = {}
+        for name, value, labels in self._read():
+            family = families.get(name) or families.setdefault(name, _family(name))
+            family.add_sample(
+                family.name + "_total" * (name in COUNTERS), {"node": self._node.name, **labels}, float(value)
+            )
         return list(families.values())
 
     def _read(self) -> list[_Sample]:
@@ -116,9 +128,20 @@ class NodeCollector(Collector):
         yield _Sample("store_keys", status.keys)
         for one in store.members() if isinstance(store, RaftStore) else ():
             if one.behind is not None:
-                yield _Sample("replica_running", bool(one.running), one.node)
-                yield _Sample("replica_behind_entries", one.behind, one.node)
+                yield _Sample("replica_running", bool(one.running), {"replica": one.node})
+                yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
+        for peer, link in node.link_stats().items():
+            if link.skew_s is not None:
+                yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
+            for lane, stats in (("control", link.control), ("signals", link.signals)):
+                labels = {"peer": peer, "lane": lane}
+                yield _Sample("lane_queued_bytes", stats.queued_bytes, labels)
+                yield from (_Sample(name, getattr(stats, name), labels) for name in COUNTERS)
 
 
-def _family(gauge: str) -> GaugeMetricFamily:
-    return GaugeMetricFamily(f"quorate_{gauge}", GAUGES[gauge])
+def _family(name: str) -> Metric:
+    if name in COUNTERS:
+        return CounterMetricFamily(
+            f"quorate_lane_{name.replace('throttled_s', 'throttled_seconds')}", COUNTERS[name]
+        )
+    return GaugeMetricFamily(f"quorate_{name}", GAUGES[name])

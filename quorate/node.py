@@ -289,6 +289,13 @@ class Node(ProcessNode):
         """The traffic on each link, by the name of its peer."""
         return self._part(self._layer).stats()
 
+    def hybrid_time(self) -> int:
+        """A timestamp that is higher than all earlier ones of this node, and of nodes whose messages it has received since.
+
+        `stamp >> 16` is about the milliseconds since 1970. It needs wall clocks that differ by less than `LinkConfig.skew_limit_s`.
+        """
+        return self._part(self._layer).hybrid_time()
+
     def limit_rate(self, peer: str, rate: Rate | None, *, control: bool = False) -> None:
         """Cap what this node sends to one peer, instead of `LinkConfig.signal_rate` or, with `control`, `control_rate`. None: no cap."""
         if not isinstance(rate, Rate | None):
@@ -383,6 +390,7 @@ class Node(ProcessNode):
             "store": asdict(store) | {"voters": list(store.voters)} if store is not None else None,
             "session_valid_for_s": self._store.session.valid_for_s() if self._store is not None else 0.0,
             "singletons": [inspection.singleton(one) for one in shown],
+            "links": {peer: asdict(stats) for peer, stats in self.link_stats().items()},
             "waits_for": self.health().why,
             "more_singletons": self._singletons.count() - len(shown) if self._singletons is not None else 0,
         }

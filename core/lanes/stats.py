@@ -22,3 +22,4 @@ class LinkStats:
 
     control: LaneStats
     signals: LaneStats
+    skew_s: float | None  # by which the wall clock of the peer is ahead; None until that is measured

@@ -30,6 +30,7 @@ class LinkConfig:
     idle_s: float = 60.0  # without a signal, before a link is closed that was made on demand
     forget_s: float = 3600.0  # before an absent peer that only other nodes have named is not dialled any more
     client_idle_s: float = 60.0  # without a request, before a command-line client is disconnected
+    skew_limit_s: float = 1.0  # by which the wall clock of a peer may differ, before a warning is logged
     control_frame_limit_bytes: int = 4 * MIB  # voters need more than 3 MiB
     message_limit_bytes: int = 1024 * MIB  # of a message between processes; the lower one of two nodes counts
     control_buffer_bytes: int = 16 * MIB  # send queue of the control lane; if it is full, frames are dropped
@@ -61,6 +62,7 @@ class LinkConfig:
             "idle_s",
             "forget_s",
             "client_idle_s",
+            "skew_limit_s",
         ):
             if getattr(self, name) <= 0:
                 raise ConfigError(f"{name} must be over 0, not {getattr(self, name)}")

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from typing import Protocol, cast
 
 from quorate.core.authentication.handshake import AcceptorHandshake, DialerHandshake, Event, Failed, Opened
+from quorate.core.lanes.clocks import STAMP, HybridClock
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, fair_share
-from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser
+from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal
 
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
 _CHUNK_BYTES = 256 * 1024  # a write to the transport exceeds this by at most one frame
@@ -82,6 +83,8 @@ class Connection(asyncio.Protocol):
         self.paused = False  # the transport's write buffer is full
         self.on_writable: Callable[[], object] = lambda: None  # called when it has room again
         self.bytes_sent = self.bytes_received = 0
+        self.hybrid: HybridClock | None = None  # whose new values are sent before other frames
+        self._stamped = 0
         self._owner = owner
         self._clock = clock
         self._counters = counters
@@ -229,6 +232,9 @@ class Connection(asyncio.Protocol):
         """Queue a frame whose payload has these pieces. The caller has to `flush` afterwards."""
         if self._closing:
             return
+        if self.hybrid is not None and self.hybrid.last > self._stamped:
+            self._stamped = self.hybrid.last
+            self.put(Internal.CLOCK, (STAMP.pack(self._stamped),), STAMP.size)
         self._counters.frames_sent += 1
         self._out.append(HEADER.pack(size, channel))
         self._out += pieces

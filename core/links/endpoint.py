@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 
 from quorate.core.authentication.handshake import NONCE_BYTES, AcceptorHandshake, DialerHandshake, Hello, Role
 from quorate.core.authentication.ident import RUN_BYTES, TOKEN_BYTES, Ident
+from quorate.core.lanes.clocks import HybridClock
+from quorate.core.lanes.rate import Rate
 from quorate.core.runtime.ports import Runtime
 from quorate.core.values.frames import Lane
 
@@ -31,6 +33,10 @@ class Endpoint:
     server_ssl: ssl.SSLContext | None = None
     client_ssl: ssl.SSLContext | None = None
     counters: LinkCounters = field(default_factory=LinkCounters)
+    rates: dict[tuple[str, Lane], Rate | None] = field(
+        default_factory=dict
+    )  # by peer, instead of the config's
+    hybrid: HybridClock = field(init=False)
     run: bytes = b""
     connections: dict[Connection, None] = field(default_factory=dict)  # in the order in which they opened
     _nonces: dict[bytes, bool] = field(default_factory=dict)  # of current dials: True if it came back here
@@ -39,6 +45,7 @@ class Endpoint:
 
     def __post_init__(self) -> None:
         self.cookie = self.cookie.strip()  # as `cookie.py` does, because a file often ends with a newline
+        self.hybrid = HybridClock(self.config.skew_limit_s)
         self.run = self.runtime.entropy.token(RUN_BYTES)
 
     def ident(self, *, token: bytes = b"", attempt: int = 0, lost: bytes = b"") -> Ident:

@@ -11,18 +11,19 @@ from typing import Protocol
 
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import DecodeError, TooLarge
+from quorate.core.lanes.clocks import STAMP, SkewMeter
 from quorate.core.lanes.fragments import Assembly
 from quorate.core.lanes.rate import Rate, Throttle
 from quorate.core.lanes.send_queue import Outgoing
 from quorate.core.lanes.signal_lane import RESERVE_BYTES, AwaitedLane
 from quorate.core.lanes.signal_sender import SenderCounters, SignalSender
 from quorate.core.lanes.stats import LaneStats, LinkStats
-from quorate.core.runtime.ports import Clock, Timer
+from quorate.core.runtime.ports import Timer
 from quorate.core.values.address import Address
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, WhenFull
 
-from .config import LinkConfig
-from .connection import Connection, LinkCounters
+from .connection import Connection
+from .endpoint import Endpoint
 from .heartbeat import Heartbeat, HeartbeatAction
 
 log = logging.getLogger("quorate.links")
@@ -83,10 +84,9 @@ class Link:
         lanes: tuple[Connection, Connection],
         owner: LinkOwner,
         handlers: Mapping[Channel, Handler],
-        clock: Clock,
-        config: LinkConfig,
-        counters: LinkCounters,
+        endpoint: Endpoint,
     ) -> None:
+        clock, config = endpoint.runtime.clock, endpoint.config
         self.peer = peer
         self.over = False
         self._control, self._signals = lanes
@@ -94,7 +94,10 @@ class Link:
         self._handlers = handlers
         self._clock = clock
         self._config = config
-        self._counters = counters
+        self._counters = endpoint.counters
+        self._hybrid = self._control.hybrid = self._signals.hybrid = endpoint.hybrid
+        self._skew = SkewMeter()
+        self._skewed = False  # that has been logged
         self._control_limit = min(config.control_frame_limit_bytes, ident.control_limit_bytes)
         self._control_counters = SenderCounters()
         self._control_throttle: Throttle | None = None
@@ -117,6 +120,8 @@ class Link:
         self._waiting: AwaitedLane | None = None  # signals, while the peer is asked whether it needs the link
         self._used = (0, now)  # how many signals there were at the last look, and when there were fewer
         self.made_at = now
+        for lane, rate in ((Lane.CONTROL, config.control_rate), (Lane.SIGNALS, config.signal_rate)):
+            self.limit_rate(lane, endpoint.rates.get((peer.name, lane), rate))
 
     @property
     def closed_by_peer(self) -> bool:
@@ -185,6 +190,7 @@ class Link:
         return LinkStats(
             of(self._control, self._control_counters, 0),
             of(self._signals, self.signals.counters, self.signals.queued_bytes),
+            self._skew.skew_s,
         )
 
     def send_names(self, payload: bytes) -> None:
@@ -289,9 +295,13 @@ class Link:
             )
 
     def _internal(self, connection: Connection, channel: int, payload: bytes) -> None:
-        """Handle a frame of the link itself. Ignore HEARTBEAT, and channels that only later versions know."""
+        """Handle a frame of the link itself. Ignore channels that only later versions know."""
         if channel in (Internal.FRAGMENT, Internal.BEGIN) and connection is self._signals:
             self._fragment(channel, payload)
+        elif channel == Internal.HEARTBEAT:
+            self._skew.heard(payload, self._clock.wall(), self._clock.monotonic())
+        elif channel == Internal.CLOCK and len(payload) >= STAMP.size:
+            self._hybrid.merge(STAMP.unpack_from(payload)[0], self._clock.wall())
         elif channel == Internal.PROBE and len(payload) == PROBE_BYTES:
             connection.send(Internal.PROBE_REPLY, payload)
         elif channel == Internal.PROBE_REPLY:
@@ -342,14 +352,33 @@ class Link:
             if self._peer_reason is not None:
                 continue
             if not connection.paused:  # if it is, other data is waiting and a heartbeat would add nothing
-                connection.send(Internal.HEARTBEAT, b"")
+                connection.send(
+                    Internal.HEARTBEAT,
+                    self._skew.beat(self._clock.wall(), now) if lane is Lane.CONTROL else b"",
+                )
                 self._stalled_since[lane] = now
             elif self._stalled(lane, connection, now):
                 self.fail(
                     f"the peer read nothing from the {lane.label} connection for {self._config.stall_s:g} s"
                 )
                 return
+        self._check_skew()
         self._timer = self._clock.call_later(self._config.heartbeat_s, self._tick)
+
+    def _check_skew(self) -> None:
+        """Warn once if the clocks differ too much, and again only after they have agreed in between."""
+        skew_s, limit_s = self._skew.skew_s or 0.0, self._config.skew_limit_s
+        if self._skewed:
+            self._skewed = abs(skew_s) + self._skew.error_s > limit_s / 2
+        elif self._skew.least_s() > limit_s:
+            self._skewed = True
+            log.warning(
+                "the clock of %s is %.1f s %s this node's. Periodic jobs and reminders may run early or late; leases do not "
+                "depend on it. Check NTP on both machines",
+                self.peer.name,
+                abs(skew_s),
+                "ahead of" if skew_s > 0 else "behind",
+            )
 
     def _stalled(self, lane: Lane, connection: Connection, now: float) -> bool:
         written = connection.bytes_sent - connection.transport_bytes

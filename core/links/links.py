@@ -150,7 +150,6 @@ class Links:
         self._unwanted: set[str] = set()
         self._users: dict[str, set[str]] = {}  # by peer: see `connect`
         self._awaited: dict[str, AwaitedLane] = {}  # by peer: signals that wait for a link
-        self._rates: dict[tuple[str, Lane], Rate | None] = {}  # that replace those of the config
         self._last_link_number = 0
         self._stopping = False
         self._server: Server | None = None
@@ -288,9 +287,13 @@ class Links:
 
     def limit_rate(self, peer: str, lane: Lane, rate: Rate | None) -> None:
         """See `Node.limit_rate`."""
-        self._rates[peer, lane] = rate
+        self._endpoint.rates[peer, lane] = rate
         if (entry := self._peers.get(peer)) is not None and entry.link is not None:
             entry.link.limit_rate(lane, rate)
+
+    def hybrid_time(self) -> int:
+        """See `Node.hybrid_time`."""
+        return self._endpoint.hybrid.tick(self._endpoint.runtime.clock.wall())
 
     def stats(self) -> dict[str, LinkStats]:
         return {link.peer.name: link.stats() for link in self._peers.links()}
@@ -399,21 +402,7 @@ class Links:
             temporary=ident.temporary,
             on_demand=ident.on_demand,
         )
-        link = Link(
-            peer,
-            ident,
-            (control, signals),
-            self,
-            self._listener.handlers,
-            endpoint.runtime.clock,
-            endpoint.config,
-            endpoint.counters,
-        )
-        for lane, rate in (
-            (Lane.CONTROL, endpoint.config.control_rate),
-            (Lane.SIGNALS, endpoint.config.signal_rate),
-        ):
-            link.limit_rate(lane, self._rates.get((peer.name, lane), rate))
+        link = Link(peer, ident, (control, signals), self, self._listener.handlers, endpoint)
         self._peers.mark_up(entry, link)
         endpoint.counters.links_made += 1
         self._dialing.linked(peer)

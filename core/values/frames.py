@@ -44,7 +44,7 @@ class Channel(IntEnum):
 class Internal(IntEnum):
     """Channels that the links use themselves. Their frames are not passed on to handlers."""
 
-    HEARTBEAT = 16  # empty payload
+    HEARTBEAT = 16  # on the control lane, with times; see `lanes/clocks.py`
     PROBE = 17  # eight bytes, to be sent back
     PROBE_REPLY = 18  # the eight bytes of a probe
     NAMES = 19  # names of nodes that the sender has been linked to
@@ -55,6 +55,7 @@ class Internal(IntEnum):
     NEEDED = 24  # the sender of UNNEEDED has to keep the link
     BEGIN = 25  # of a signal in fragments; see `lanes/fragments.py`
     FRAGMENT = 26
+    CLOCK = 27  # the hybrid clock of the sender, u64
 
 
 class WhenFull(Enum):

@@ -145,6 +145,14 @@ def print_status(status: Mapping[str, Any]) -> None:
             f"valid for {session_s:.1f} s" if session_s > 0 else "none: names and singletons are unavailable",
         ),
     ]
+    skews = {
+        peer: link["skew_s"]
+        for peer, link in (status.get("links") or {}).items()
+        if link["skew_s"] is not None
+    }
+    if skews:
+        peer = max(skews, key=lambda name: abs(skews[name]))
+        facts.append(("clock skew", f"at most {abs(skews[peer]):.3f} s, to {peer}"))
     if status.get("waits_for"):
         facts.append(("waits for", status["waits_for"]))
     if store:

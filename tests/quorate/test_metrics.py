@@ -14,7 +14,7 @@ from quorate import cli, metrics
 from quorate.cli.failures import DONE, FAILED, USAGE
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
-from quorate.metrics import GAUGES, NodeCollector
+from quorate.metrics import COUNTERS, GAUGES, NodeCollector
 from tests.support import run
 
 from .node_in_thread import COOKIE, free_port
@@ -39,7 +39,8 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             assert leader is not None
             late = next(name for name in sim.names if name != leader)
             first, second = (NodeCollector(sim.node(name)) for name in (leader, late))
-            assert {name.split()[0] for name in scraped(first)} == set(GAUGES)
+            names = {name.split()[0] for name in scraped(first)}
+            assert names >= {*GAUGES, "lane_bytes_sent_total"} and len(names) == len(GAUGES) + len(COUNTERS)
             assert (
                 scraped(second).items() >= {"ready": 1, "store_has_leader": 1, "store_is_leader": 0}.items()
             )
