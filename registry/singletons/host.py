@@ -4,6 +4,7 @@ The store decides who owns a singleton; a `SingletonRunner` follows it for one n
 when they are needed, passes events to them, and offers parked states to the present owners. No method waits.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable
 from itertools import islice
 from typing import Any
@@ -33,6 +34,9 @@ from .runner import SingletonRunner
 from .runner_base import WRITE_AGAIN_S
 
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
+WAITING_LIMIT = (
+    1000  # with more such names, each message has two of them checked, so that no flood outruns the ticks
+)
 RUNNERS_AT_A_TIME = 25  # notified of a session in one turn of the loop: a few milliseconds
 
 
@@ -56,7 +60,7 @@ class Host(HostContext):
         self.runners: dict[bytes, SingletonRunner] = {}
         self.lost_links = LostLinks(self.clock, transport.submit, self.runners)
         # Names that are not in the store, or have waiting messages: when the last message arrived.
-        self._waiting: dict[bytes, float] = {}
+        self._waiting: OrderedDict[bytes, float] = OrderedDict()
         self._session = 0
         self._closing = False
         self._backlog = Backlog(self.clock, RUNNERS_AT_A_TIME)
@@ -184,15 +188,20 @@ class Host(HostContext):
             runner.message_arrived(item)
             if runner.delivery.waiting or name not in self.directory.wants:
                 self._waiting[name] = self.now()
+                if len(self._waiting) > WAITING_LIMIT:
+                    self._check_waiting(2)
 
     def tick(self) -> None:
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""
-        for name in list(islice(self._waiting, WAITING_AT_A_TICK)):
-            self._look_after_waiting(name, self._waiting.pop(name))
+        self._check_waiting(WAITING_AT_A_TICK)
         self.offers.tick()
         if self.parking.is_behind and self.now() >= self._write_again_at:
             self._write_again_at = self.now() + WRITE_AGAIN_S
             self.transport.task(self.parking.retry())
+
+    def _check_waiting(self, count: int) -> None:
+        for name in list(islice(self._waiting, count)):
+            self._look_after_waiting(name, self._waiting.pop(name))
 
     def _look_after_waiting(self, name: bytes, last_came: float) -> None:
         """Messages wait here for an ownership that this host may still learn of, or that never existed."""

@@ -686,6 +686,26 @@ def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
     run(main())
 
 
+def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_pile_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.registry.singletons.host.WAITING_AT_A_TICK", 0)  # the flood is faster
+    monkeypatch.setattr("quorate.registry.singletons.host.WAITING_LIMIT", 10)
+
+    async def main() -> None:
+        async with Singles("ab") as singles:
+            router, host = Pid(singles.full("b"), 1, 999), singles["a"]._host
+            letter = Envelope(router, 10**15, RoutedMessage(1, Plain("a message"), False))
+            for burst in range(5):
+                for number in range(10):
+                    host.message_arrived(encode_name(f"none/{burst}/{number}"), letter)
+                now = host.now()
+                await singles.until(lambda: host.directory.known_as_of > now)  # noqa: B023 -- used here
+            assert len(host.runners) <= 10
+
+    run(main())
+
+
 def test_a_host_remembers_one_start_of_each_node_that_has_called() -> None:
     delivery = Delivery(Pid("a", 1, 1))
     delivery.gained(5)
