@@ -26,6 +26,7 @@ calls of `sweep`, in order. Their events carry the revision of that entry. While
   in the middle of a sweep has the same bytes as one taken at its end.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from enum import IntEnum
@@ -52,6 +53,9 @@ from .keyspace import KeySpace, SortedKeys
 from .session_state import Remembered, SessionState
 from .snapshot import StateSnapshot, read_snapshot
 
+# An open beyond these is refused. All replicas must agree on them.
+HOLDER_SESSIONS_LIMIT = 1000
+ALL_SESSIONS_LIMIT = 100_000
 SWEEP_KEYS = 500  # keys of ended sessions removed in one step: about a millisecond
 
 
@@ -64,7 +68,9 @@ class Status(IntEnum):
     SESSION_LOST = 3  # a Put names a session that has ended
     CLIENT_GONE = 4  # the request's own session has ended; an earlier copy may have been applied before that
     STALE = 5  # the client had acknowledged the result; an earlier copy may have been applied
-    OVERLOADED = 6  # the client has too many unacknowledged requests; a later copy may still be applied
+    OVERLOADED = (
+        6  # the client has too many unacknowledged requests, or sessions; a later copy may still be applied
+    )
     SUPERSEDED = 7  # an open by an earlier run of a node whose later run has a session
     TOO_LARGE = 8  # replicas cannot remember the results of the request; a later copy may still be applied
 
@@ -122,6 +128,7 @@ class StoreMachine:
         self._keys = KeySpace()
         self._sessions: dict[int, SessionState] = {}  # by id, sorted
         self._by_nonce: dict[tuple[str, bytes], int] = {}
+        self._held = Counter[str]()  # how many sessions each holder has
         # The sessions of each holder and data directory, sorted. All of them are of the same start.
         self._by_directory: dict[tuple[str, bytes], dict[int, None]] = {}
         self._revision = 0
@@ -338,6 +345,10 @@ class StoreMachine:
                 return Outcome(Status.SUPERSEDED, self._revision, session=session, detail=detail)
             if creation < command.creation:
                 ended = list(earlier)
+        held, count = self._held[command.holder], len(self._sessions)
+        if not ended and (held >= HOLDER_SESSIONS_LIMIT or count >= ALL_SESSIONS_LIMIT):
+            detail = f"too many sessions: {command.holder} has {held}, and all nodes have {count}"
+            return Outcome(Status.OVERLOADED, self._revision, detail=detail)
         self._revision += 1
         events: list[Event] = []
         orphan_count = self._close(ended, events)
@@ -380,6 +391,9 @@ class StoreMachine:
         for session in sessions:
             state = self._sessions.pop(session)
             del self._by_nonce[(state.info.holder, state.nonce)]
+            self._held[state.info.holder] -= 1
+            if not self._held[state.info.holder]:
+                del self._held[state.info.holder]
             directory = state.info.holder, state.dir_id
             of_directory = self._by_directory[directory]
             del of_directory[session]
@@ -409,6 +423,7 @@ class StoreMachine:
     def _admit(self, state: SessionState) -> None:
         self._sessions[state.info.id] = state
         self._by_nonce[(state.info.holder, state.nonce)] = state.info.id
+        self._held[state.info.holder] += 1
         self._by_directory.setdefault((state.info.holder, state.dir_id), {})[state.info.id] = None
 
     # Snapshots
@@ -455,6 +470,7 @@ class StoreMachine:
         self._keys = keys
         self._sessions = {}
         self._by_nonce = {}
+        self._held = Counter()
         self._by_directory = {}
         for state in content.sessions:
             self._admit(state)
@@ -471,7 +487,7 @@ class StoreMachine:
             owned = {item.key for item in self._keys.view().values() if item.session == session}
             assert sorted(owned) == list(state.keys), f"session {session}: {list(state.keys)}, not {owned}"
             state.check()
-        assert len(self._by_nonce) == len(self._sessions)
+        assert len(self._by_nonce) == self._held.total() == len(self._sessions)
         assert sum(map(len, self._by_directory.values())) == len(self._sessions)
         for (holder, dir_id), sessions in self._by_directory.items():
             states = [self._sessions[session] for session in sessions]

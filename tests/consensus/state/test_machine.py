@@ -692,3 +692,21 @@ def test_an_image_that_is_off_in_any_part_is_refused(data: bytes) -> None:
 def test_an_image_of_a_newer_format_is_refused_by_its_name() -> None:
     with pytest.raises(ValueError, match=f"format {FORMAT + 1}"):
         StoreMachine().restore(record([MAGIC, FORMAT + 1, 1, 1, 0, 0]))
+
+
+def test_sessions_are_limited_for_each_holder_and_in_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine_module, "HOLDER_SESSIONS_LIMIT", 2)
+    monkeypatch.setattr(machine_module, "ALL_SESSIONS_LIMIT", 4)
+    driver = Driver()
+
+    def opens(holder: str, nonce: bytes) -> Outcome:
+        return driver.apply(OpenSession(nonce, holder, 1, nonce, 10.0))
+
+    first = opens("b", b"1")
+    assert opens("b", b"2").opened
+    assert isinstance(error_of(opens("b", b"3"), sent_once=True), Overloaded)
+    assert opens("b", b"1").session == first.session, "a copy still finds its session"
+    assert opens("c", b"1").opened
+    assert opens("d", b"1").status is Status.OVERLOADED
+    driver.apply(CloseSession(first.session))
+    assert opens("b", b"3").opened
