@@ -296,9 +296,8 @@ class Leader:
 
     def _send_entries(self, progress: Progress, shared: dict[tuple[int, bool], AppendRequest]) -> None:
         journal, config = self._journal, self._config
-        last_index = journal.log.last_index
-        while progress.nudge or progress.may_send(last_index, config):
-            empty = not progress.may_send(last_index, config)
+        while progress.nudge or progress.may_send(journal.log, config):
+            empty = not progress.may_send(journal.log, config)
             key = progress.next_index, empty
             if key not in shared:
                 message = self._append_request(progress.next_index, empty)
@@ -342,7 +341,7 @@ class Leader:
             chunk = SnapshotChunk(self._journal.term, self.round, snapshot.meta, offset, data)
             self._journal.send(progress.peer, chunk)
             progress.offset_sent = offset + max(1, len(data))
-            progress.asked_round = self.round
+            progress.probed(len(data), self.round)
 
     def _send_heartbeat(self, progress: Progress, due: bool) -> None:
         commit_index = min(progress.match_index, self._journal.commit_index)

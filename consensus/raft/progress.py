@@ -8,6 +8,7 @@ from collections import deque
 from math import inf
 
 from .config import RaftConfig
+from .log import Log
 from .ready import PeerProgress, PeerState
 from .types import NodeId, Snapshot
 
@@ -44,6 +45,8 @@ class Progress:
     __slots__ = (
         "_inflight",
         "_inflight_bytes",
+        "_probe_bytes",
+        "_probe_round",
         "acked_round",
         "applied_index",
         "asked_round",
@@ -78,6 +81,8 @@ class Progress:
         self.nudge = False  # ask whether it has received what was sent
         self._inflight: deque[tuple[int, int]] = deque()  # last index and size of each unacknowledged message
         self._inflight_bytes = 0
+        # The last probe or chunk. It may still be on its way when the reply to an earlier copy starts replication.
+        self._probe_round = self._probe_bytes = 0
         self.snapshot: Snapshot | None = None
         self.offset_sent = 0
         self.offset_acked = 0
@@ -121,24 +126,35 @@ class Progress:
         self._inflight.clear()
         self._inflight_bytes = 0
 
-    def may_send(self, last_index: int, config: RaftConfig) -> bool:
-        """Whether entries (or a probe) can be sent to this peer now."""
+    def may_send(self, log: Log, config: RaftConfig) -> bool:
+        """Whether entries (or a probe) can be sent to this peer now. An entry over the limit in bytes travels alone."""
         if self.state is PeerState.PROBE:
             return self.asked_round == 0
-        return (
-            self.next_index <= last_index
-            and len(self._inflight) < config.max_inflight
-            and self._inflight_bytes < config.max_inflight_bytes
+        if self.next_index > log.last_index or len(self._inflight) >= config.max_inflight:
+            return False
+        on_way_bytes = self._inflight_bytes + (
+            self._probe_bytes if self.acked_round < self._probe_round else 0
         )
+        if not on_way_bytes or self.next_index <= log.base_index:
+            return not on_way_bytes
+        next_bytes = max(config.max_batch_bytes, log.size_bytes(self.next_index, self.next_index))
+        return on_way_bytes + next_bytes <= config.max_inflight_bytes
 
     def sent(self, last_index: int, size_bytes: int, commit_index: int, round_: int) -> None:
         """Entries up to `last_index` were sent, with `size_bytes` of data."""
+        if self.state is not PeerState.REPLICATE:
+            self.probed(size_bytes, round_)
+            return
         self.asked_round = round_
-        if self.state is PeerState.REPLICATE:
-            self._inflight.append((last_index, size_bytes))
-            self._inflight_bytes += size_bytes
-            self.next_index = last_index + 1
-            self.commit_sent = max(self.commit_sent, min(commit_index, last_index))
+        self._inflight.append((last_index, size_bytes))
+        self._inflight_bytes += size_bytes
+        self.next_index = last_index + 1
+        self.commit_sent = max(self.commit_sent, min(commit_index, last_index))
+
+    def probed(self, size_bytes: int, round_: int) -> None:
+        """A probe or a chunk of a snapshot was sent, with `size_bytes` of data."""
+        self.asked_round = self._probe_round = round_
+        self._probe_bytes = size_bytes
 
     def maybe_match(self, index: int) -> bool:
         """The peer has made everything up to `index` durable. Returns True if this was not known."""

@@ -410,8 +410,8 @@ MUTANTS = (
     Mutant(
         "what is on its way to a follower unbounded in bytes",
         "progress.py",
-        "and self._inflight_bytes < config.max_inflight_bytes",
-        "and self._inflight_bytes >= 0",
+        "return on_way_bytes + next_bytes <= config.max_inflight_bytes",
+        "return True",
         first="test_replication.py::test_what_is_on_its_way_to_a_follower_is_bounded_in_bytes",
     ),
     Mutant(

@@ -2,21 +2,37 @@
 
 A response to an earlier start of this node is never taken for one to this start. Nothing is sent after the store has
 stopped. Errors of the network never reach the callers.
+
+Proposals share their connection with keepalives. So at most `ON_WAY_BYTES` of them are on their way, or a single larger
+one. The others wait here, in order, until the receiver confirms that it has read the earlier ones.
 """
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Callable
 from contextvars import Context
 
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Entropy
 
-from .protocol import LeaderRequest, LeaderResponse, Message, Proposals, Propose, RefusalReason, Refused
+from .protocol import (
+    AskReceipt,
+    LeaderRequest,
+    LeaderResponse,
+    Message,
+    Proposals,
+    Propose,
+    Receipt,
+    RefusalReason,
+    Refused,
+)
 
 log = logging.getLogger("quorate.consensus")
 
 JOINED_BYTES = 256 * 1024  # limit for several proposals in one message
+ON_WAY_BYTES = 1 << 20  # of proposals that were sent, and whose receipt is not confirmed
+WAITING_BYTES = 16 << 20  # of proposals that wait; further ones are not accepted
 
 Reply = Callable[[LeaderResponse], object]
 
@@ -65,12 +81,16 @@ class LeaderClient:
         self._send = send
         self._answered = answered
         self._loop = asyncio.get_running_loop()
-        # Proposals of this turn of the loop that are sent to `_joined_to` together.
-        self._joined: list[Propose] = []
-        self._joined_to: str | None = None
+        # Proposals for `_asked` that wait for the end of this turn of the loop, or for a receipt. By id.
+        self._waiting: OrderedDict[int, Propose] = OrderedDict()
+        self._waiting_bytes = 0
+        self._asked = ""
+        self._scheduled = False
         self._many = False  # the last turn with proposals had several
         # Random, so that a response to another start of this node does not match a request of this one.
         self._last_id = int.from_bytes(entropy.token(7), "big")
+        # Bytes of proposals so far: sent, covered by the last `AskReceipt`, and confirmed. They are ids too.
+        self._sent = self._receipt_asked = self._received = self._last_id
 
     def new_id(self) -> int:
         """A new id for a request."""
@@ -89,27 +109,79 @@ class LeaderClient:
         self._serve(question, lambda answer: self._loop.call_soon(self._answered, self._name, answer))
         return leader
 
+    def withdraw(self, proposal_id: int) -> None:
+        """Do not send this proposal if it still waits."""
+        if (question := self._waiting.pop(proposal_id, None)) is not None:
+            self._waiting_bytes -= len(question.command)
+
+    def received(self, receipt: Receipt) -> None:
+        """The receiver of proposals has read some of them."""
+        if self._received < receipt.id <= self._sent:
+            self._received = receipt.id
+            self._send_waiting()
+
+    def tick(self) -> None:
+        """Must be called regularly, because a receipt may be lost, and the leader may change."""
+        self._receipt_asked = self._received
+        self._send_waiting()
+
     def _propose(self, leader: str, question: Propose) -> str | None:
         """If there are many proposals, send those of one turn of the loop together, at its end."""
-        first = self._joined_to is None
+        if leader != self._asked:
+            self._asked, self._received = leader, self._sent
+        first, size_bytes = not self._scheduled, len(question.command)
         if first:
-            self._joined_to = leader
-            self._loop.call_soon(self._send_joined, context=Context())
-        if leader == self._joined_to and (self._many or not first):
-            self._joined.append(question)
-            return leader
-        return leader if self._send(leader, question) else None
+            self._scheduled = True
+            self._loop.call_soon(self._end_turn, context=Context())
+        if first and not self._many and not self._waiting and self._fits(size_bytes):
+            return leader if self._send_counted(question, size_bytes) else None
+        if question.id not in self._waiting:
+            if self._waiting_bytes + size_bytes > WAITING_BYTES:
+                return None
+            self._waiting[question.id] = question
+            self._waiting_bytes += size_bytes
+        return leader
 
-    def _send_joined(self) -> None:
-        joined, leader = self._joined, self._joined_to
-        self._joined, self._joined_to = [], None
-        self._many = len(joined) > self._many
-        while joined and leader is not None:
-            count, size_bytes = 1, len(joined[0].command)
-            while count < len(joined) and size_bytes + len(joined[count].command) <= JOINED_BYTES:
-                size_bytes += len(joined[count].command)
-                count += 1
-            some, joined = joined[:count], joined[count:]
-            if not self._send(leader, Proposals(tuple(some))):
-                for question in some:  # the connection was lost in this very turn
-                    self._answered(leader, Refused(question.id, RefusalReason.STOPPED, ""))
+    def _end_turn(self) -> None:
+        self._scheduled = False
+        self._many = len(self._waiting) > self._many
+        self._send_waiting()
+
+    def _send_waiting(self) -> None:
+        """Send what fits. Refuse what cannot be sent, so that its owner tries again."""
+        gone = self._leader() != self._asked
+        while self._waiting and (gone or self._fits(len(next(iter(self._waiting.values())).command))):
+            some, size_bytes = self._take_joined()
+            if gone or not self._send_counted(Proposals(some), size_bytes):
+                for question in some:
+                    self._answered(self._asked, Refused(question.id, RefusalReason.STOPPED, ""))
+        if self._waiting and self._receipt_asked < self._sent:
+            self._ask_receipt()
+
+    def _take_joined(self) -> tuple[tuple[Propose, ...], int]:
+        """Remove the proposals for one message from those that wait. Returns them, and their size."""
+        some, size_bytes = list[Propose](), 0
+        for question in self._waiting.values():
+            more_bytes = size_bytes + len(question.command)
+            if some and (more_bytes > JOINED_BYTES or not self._fits(more_bytes)):
+                break
+            some.append(question)
+            size_bytes = more_bytes
+        for question in some:
+            self.withdraw(question.id)
+        return tuple(some), size_bytes
+
+    def _fits(self, size_bytes: int) -> bool:
+        return self._sent == self._received or self._sent - self._received + size_bytes <= ON_WAY_BYTES
+
+    def _send_counted(self, message: Propose | Proposals, size_bytes: int) -> bool:
+        if not self._send(self._asked, message):
+            return False
+        self._sent += size_bytes
+        if self._sent - max(self._receipt_asked, self._received) >= ON_WAY_BYTES // 8:
+            self._ask_receipt()
+        return True
+
+    def _ask_receipt(self) -> None:
+        self._receipt_asked = self._sent
+        self._send(self._asked, AskReceipt(self._sent))

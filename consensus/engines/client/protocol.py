@@ -44,6 +44,11 @@ def dir_id_of(voter: NodeId) -> bytes:
     return bytes.fromhex(voter.rpartition("/")[2])
 
 
+def window_end(offset: int) -> int:
+    """Up to where a member gets a snapshot that it asks for from `offset` on."""
+    return (offset // SNAPSHOT_BYTES + 1) * SNAPSHOT_BYTES
+
+
 def read_raft(values: object) -> RaftMessage:
     """Decode a message between Raft cores. Raises `ValueError`, also if a member in it has no valid `voter_id`."""
     message = decode_raft(values)
@@ -81,6 +86,20 @@ class Proposals:
     """Several `Propose`s in one message, in order."""
 
     items: tuple[Propose, ...]
+
+
+@record(frozen=True, slots=True)
+class AskReceipt:
+    """Ask the receiver of proposals to confirm that it has read them. The `id` counts their bytes."""
+
+    id: int
+
+
+@record(frozen=True, slots=True)
+class Receipt:
+    """The response: nothing that was sent before the request is on its way any more."""
+
+    id: int
 
 
 @record(frozen=True, slots=True)
@@ -189,8 +208,8 @@ class Linked:
 class Follow:
     """A member, which keeps no log, asks a replica for what was committed after entry `index`.
 
-    While it receives the snapshot of entry `snapshot` (0: none), it asks for `SNAPSHOT_BYTES` from `offset` on, which
-    arrive in several parts. There is a response as soon as there is something to send; with `greet`, immediately.
+    While it receives the snapshot of entry `snapshot` (0: none), it asks for the bytes from `offset` to `window_end`,
+    which arrive in several parts. There is a response as soon as there is something to send; with `greet`, immediately.
     """
 
     id: int
@@ -202,11 +221,15 @@ class Follow:
 
 @record(frozen=True, slots=True)
 class LogPart:
-    """The response: committed entries, a part of a snapshot, or nothing new. `leader` is "" while none is known."""
+    """The response: committed entries, a part of a snapshot, or nothing new. `leader` is "" while none is known.
+
+    With `held_back`, the replica has more, and will send it when the link accepts it.
+    """
 
     id: int
     leader: str
     part: AppendRequest | SnapshotChunk | Heartbeat
+    held_back: bool = False
 
 
 @record(frozen=True, slots=True)
@@ -229,11 +252,14 @@ _CHANNELS = frozenset(int(channel) for channel in StoreChannel)
 LeaderRequest = Propose | Barrier | Keepalive | Renew
 LeaderResponse = Confirmed | Gone | Refused | Renewed
 MembershipMessage = AskVoters | KnownVoters | AskLinked | Linked
-Message = LeaderRequest | Proposals | LeaderResponse | MembershipMessage | Follow | LogPart | Relayed
+FlowMessage = AskReceipt | Receipt
+Message = (
+    LeaderRequest | Proposals | LeaderResponse | MembershipMessage | FlowMessage | Follow | LogPart | Relayed
+)
 
 _PROPOSE, _BARRIER, _KEEPALIVE, _CONFIRMED, _GONE, _REFUSED = range(1, 7)
 _ASK_VOTERS, _KNOWN_VOTERS, _PROPOSALS, _ASK_LINKED, _LINKED, _FOLLOW, _LOG_PART = range(7, 14)
-_RENEW, _RENEWED, _RELAYED = range(14, 17)
+_RENEW, _RENEWED, _RELAYED, _ASK_RECEIPT, _RECEIPT = range(14, 19)
 
 
 def encode(message: Message) -> bytes:
@@ -267,10 +293,14 @@ def encode(message: Message) -> bytes:
             return seal([_LINKED, number, node, linked])
         case Follow(number, index, snapshot, offset, greet):
             return seal([_FOLLOW, number, index, snapshot, offset, greet])
-        case LogPart(number, leader, part):
-            return seal([_LOG_PART, number, leader, encode_raft(part)])
+        case LogPart(number, leader, part, held_back):
+            return seal([_LOG_PART, number, leader, encode_raft(part), held_back])
         case Relayed(number, source, target, channel, payload):
             return seal([_RELAYED, number, source, target, int(channel), payload])
+        case AskReceipt(number):
+            return seal([_ASK_RECEIPT, number])
+        case Receipt(number):
+            return seal([_RECEIPT, number])
 
 
 def decode(payload: bytes) -> Message:
@@ -317,8 +347,8 @@ def decode(payload: bytes) -> Message:
             min(index, snapshot, offset) >= 0 and max(index, snapshot, offset) < _INTEGER_END
         ):
             message = Follow(number, index, snapshot, offset, greet)
-        case [13, int(number), str(leader), list(part)]:
-            message = LogPart(number, leader, _log_part(part))
+        case [13, int(number), str(leader), list(part), bool(held_back)]:
+            message = LogPart(number, leader, _log_part(part), held_back)
         case [14, int(number), list(sessions)]:
             message = Renew(number, _sessions(sessions))
         case [15, int(number), int(index), list(confirmed), list(gone)] if 0 <= index < _INTEGER_END:
@@ -327,6 +357,8 @@ def decode(payload: bytes) -> Message:
             channel in _CHANNELS
         ):
             message = Relayed(number, source, target, StoreChannel(channel), content)
+        case [17 | 18 as kind, int(number)]:
+            message = AskReceipt(number) if kind == _ASK_RECEIPT else Receipt(number)
         case _:
             raise DecodeError(f"invalid message to a store: kind {raw[0]!r} with {len(raw)} parts")
     assert not isinstance(message, Proposals)

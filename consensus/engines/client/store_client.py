@@ -359,6 +359,7 @@ class StoreClient(ABC):
             outcome = await write.done
         finally:
             self._writes.drop(write)
+            self._leader_client.withdraw(write.id)
         error = self._writes.error(write, outcome)
         if error is not None:
             raise error
@@ -395,6 +396,7 @@ class StoreClient(ABC):
             self._work(now)
             self._keeper.tick(now, disk_hangs=self._disk_hangs())
             self._admission.look(now, self._keeper.session.part_left())
+            self._leader_client.tick()
             self._writes.tick(now)
             self._barriers.tick(now)
         except Exception as error:  # noqa: BLE001 -- a store without deadlines and keepalives is useless

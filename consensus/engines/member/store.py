@@ -16,20 +16,21 @@ from math import inf
 from quorate.consensus.engines.client.applier import Applied, Applier, machine_of
 from quorate.consensus.engines.client.protocol import (
     ID_BYTES,
-    SNAPSHOT_BYTES,
     AskVoters,
     Confirmed,
     Follow,
     Gone,
     KnownVoters,
     LogPart,
+    Receipt,
     Refused,
     decode,
     name_of,
+    window_end,
 )
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.errors import StoreStopped
-from quorate.consensus.raft import Configuration, Snapshot
+from quorate.consensus.raft import SNAPSHOT_LIMIT_BYTES, Configuration, Snapshot
 from quorate.consensus.raft.follower import Incoming
 from quorate.consensus.raft.membership import configurations_in
 from quorate.consensus.raft.messages import AppendRequest, Heartbeat, SnapshotChunk
@@ -87,7 +88,9 @@ class MemberStore(StoreClient):
         # Its place in the list of replicas, at first a random one, so that members spread over them.
         self._place = int(8 * entropy.random())
         self._heard_at = -inf  # when it last showed that it is in touch with the cluster
-        self._asked_at = -inf  # when it was last asked for the log; -inf: it may be asked again
+        self._asked_at = (
+            -inf
+        )  # when it was last asked for the log, or sent a chunk; -inf: it may be asked again
         self._index, self._term = 0, 0  # of the last entry received
         self._confirmed_index = 0  # entries up to it are committed, so a healthy replica sends them soon
         self._incoming: Incoming | None = None
@@ -152,7 +155,7 @@ class MemberStore(StoreClient):
                 if new:  # otherwise, it is tried again later
                     self._contacts += sorted(new)
                     self._connect(self._clock.monotonic())
-            case LogPart(_, leader, part):
+            case LogPart(_, leader, part, held_back):
                 if not self._cluster:
                     self._cluster = cluster_id
                     self._transport.joined(cluster_id)
@@ -160,7 +163,7 @@ class MemberStore(StoreClient):
                 self._was_served = self._was_served or bool(leader)
                 if not leader:  # it may be cut off, so another one is tried soon
                     self._heard_at = min(self._heard_at, now - self._patience_s / 2)
-                elif not isinstance(part, Heartbeat) or self._confirmed_index <= self._index:
+                elif held_back or not isinstance(part, Heartbeat) or self._confirmed_index <= self._index:
                     self._heard_at = now
                 match part:
                     case AppendRequest():
@@ -176,13 +179,15 @@ class MemberStore(StoreClient):
                 self._answered(peer, message)
             case Gone() | Refused():
                 self._answered(peer, message)
+            case Receipt():
+                self._leader_client.received(message)
             case _:
                 pass  # a question about the log, which this node does not have
 
     def _take_entries(self, part: AppendRequest) -> None:
-        self._asked_at = -inf
         if part.prev_index != self._index or self._installing is not None:
             return  # a late response
+        self._asked_at = -inf
         if part.prev_term != self._term:
             self._fail(
                 StoreStopped(
@@ -207,11 +212,17 @@ class MemberStore(StoreClient):
     def _take_chunk(self, chunk: SnapshotChunk) -> None:
         if self._installing is not None or chunk.meta.index <= self._index:
             return  # a late response
+        if chunk.meta.size_bytes > SNAPSHOT_LIMIT_BYTES:
+            raise DecodeError(
+                f"{self._source} sent a snapshot of {chunk.meta.size_bytes} bytes. A member accepts at most "
+                f"{SNAPSHOT_LIMIT_BYTES}"
+            )
         if self._incoming is None or self._incoming.meta != chunk.meta:
-            self._incoming = Incoming(chunk.meta)
+            self._incoming, self._asked_offset = Incoming(chunk.meta), 0
         incoming = self._incoming
         if chunk.offset == incoming.size_bytes:
             incoming.add(chunk.data)
+            self._asked_at = self._clock.monotonic()  # asking again would double what is on its way
         if incoming.size_bytes == chunk.meta.size_bytes:
             self._incoming = None
             if incoming.checksum == chunk.meta.checksum:
@@ -220,13 +231,17 @@ class MemberStore(StoreClient):
                 return
             log.error("%s: the snapshot from %s is damaged; asking again", self._name, self._source)
             self._follow()
-        elif incoming.size_bytes >= self._asked_offset + SNAPSHOT_BYTES:
+        elif incoming.size_bytes >= window_end(self._asked_offset):
             self._follow()
 
     async def _install(self, snapshot: Snapshot) -> None:
         meta = snapshot.meta
         try:
-            machine = await machine_of(snapshot)
+            try:
+                machine = await machine_of(snapshot)
+            except ValueError as error:  # `_work` asks again, or another replica
+                log.error("%s: refused a snapshot that cannot be restored: %s", self._name, error)
+                return
             await self._applier.finish()
             if self._stopped is not None:
                 return

@@ -113,7 +113,9 @@ class Detours:
 
     def pass_on(self, message: Relayed) -> None:
         """Deliver another node's message if there is a link. Otherwise, tell its sender."""
-        if message.target not in self._transport.linked() or not self._say(message.target, message):
+        if message.target in self._transport.linked():
+            self._say(message.target, message)  # if a rate cap drops it, the detour is still good
+        else:
             self._say(message.source, Linked(0, message.target, False))
 
     def _end(self, peer: str) -> None:

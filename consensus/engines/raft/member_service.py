@@ -5,7 +5,7 @@ replica passes its requests on to the leader, the keepalives of all members toge
 nothing to do are little work for the leader.
 
 A member that has everything waits here until more is committed. It does not lose anything if a message is lost: it asks
-again, and says what it has.
+again, and says what it has. If the link refuses a part, because of a rate cap, the part is sent again at each tick.
 """
 
 import asyncio
@@ -15,8 +15,6 @@ from dataclasses import replace
 
 from quorate.consensus.engines.client.leader_client import LeaderClient
 from quorate.consensus.engines.client.protocol import (
-    SESSIONS_LIMIT,
-    SNAPSHOT_BYTES,
     Confirmed,
     Follow,
     Gone,
@@ -29,6 +27,7 @@ from quorate.consensus.engines.client.protocol import (
     Refused,
     Renew,
     Renewed,
+    window_end,
 )
 from quorate.consensus.raft import Snapshot
 from quorate.consensus.raft.messages import AppendRequest, Heartbeat, SnapshotChunk
@@ -38,6 +37,7 @@ from quorate.core import Clock
 from .replica import Replica
 
 RELAYED_LIMIT = 10_000  # requests whose responses are passed back; if one is forgotten, the member asks again
+RENEWALS = 64  # keepalives in one message. It must stay below 1 KiB, so that no rate cap drops it
 SERVED = 50  # members in one turn of the loop
 
 Origin = tuple[str, int, int]
@@ -64,6 +64,7 @@ class MemberService:
         self._loop = asyncio.get_running_loop()
         self._members: dict[str, Follow | None] = {}  # with the request that waits for a response
         self._due: dict[str, bool] = {}  # to be served soon; True: even if there is nothing new
+        self._held_back: dict[str, None] = {}  # members whose links have refused a part since the last tick
         self._scheduled = False
         self._last: tuple[int, LogPart] | None = None  # sent after this entry; many members need the same
         self._snapshots: dict[str, Snapshot] = {}  # that members are receiving
@@ -89,6 +90,12 @@ class MemberService:
         if self._members:
             self._soon(dict.fromkeys(self._members, True))
 
+    def tick(self) -> None:
+        """Must be called regularly."""
+        if self._held_back:
+            held_back, self._held_back = self._held_back, {}
+            self._soon(dict.fromkeys(held_back, True))
+
     def peer_down(self, peer: str) -> None:
         """The connection to this node broke."""
         self._members.pop(peer, None)
@@ -113,8 +120,8 @@ class MemberService:
     def _renew(self) -> None:
         """Send all keepalives that have arrived."""
         renewals, self._renewals = self._renewals, []
-        for start in range(0, len(renewals), SESSIONS_LIMIT):
-            some = renewals[start : start + SESSIONS_LIMIT]
+        for start in range(0, len(renewals), RENEWALS):
+            some = renewals[start : start + RENEWALS]
             sessions = tuple(session for _, _, session in some)
             self._ask(Renew(self._leader_client.new_id(), sessions), some)
 
@@ -159,14 +166,21 @@ class MemberService:
             self._soon({})
 
     def _serve(self, peer: str, greet: bool) -> None:
-        request = self._members.get(peer)
-        parts = self._next_parts(peer, request) if request is not None else []
-        if parts:
-            if all(self._send(peer, part) for part in parts):
+        if peer not in self._members or (peer in self._held_back and not greet):
+            return
+        request = self._members[peer]
+        if request is not None and (parts := self._next_parts(peer, request)):
+            unsent = next((one.part for one in parts if not self._send(peer, one)), None)
+            if unsent is None:
                 self._members[peer] = None
-        elif greet and peer in self._members:
+                return
+            self._held_back[peer] = None
+            if isinstance(unsent, SnapshotChunk):
+                self._members[peer] = replace(request, snapshot=unsent.meta.index, offset=unsent.offset)
+        if greet:
             raft = self._replica.raft
-            self._send(peer, self._part(Heartbeat(max(1, raft.term), 0, raft.commit_index)))
+            nothing_new = self._part(Heartbeat(max(1, raft.term), 0, raft.commit_index))
+            self._send(peer, replace(nothing_new, held_back=peer in self._held_back))
 
     def _next_parts(self, peer: str, request: Follow) -> list[LogPart]:
         raft = self._replica.raft
@@ -190,7 +204,7 @@ class MemberService:
         return [self._last[1]]
 
     def _snapshot_parts(self, snapshot: Snapshot, offset: int) -> list[LogPart]:
-        parts, end = [], min(snapshot.meta.size_bytes, offset + SNAPSHOT_BYTES)
+        parts, end = [], min(snapshot.meta.size_bytes, window_end(offset))
         while offset < end:
             chunk = self._replica.raft.snapshot_part(snapshot, offset)
             parts.append(self._part(chunk))

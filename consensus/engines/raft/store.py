@@ -17,6 +17,7 @@ from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
     ID_BYTES,
     AskLinked,
+    AskReceipt,
     AskVoters,
     Confirmed,
     Follow,
@@ -29,6 +30,7 @@ from quorate.consensus.engines.client.protocol import (
     Message,
     Proposals,
     Propose,
+    Receipt,
     RefusalReason,
     Refused,
     Relayed,
@@ -393,6 +395,10 @@ class RaftStore(StoreClient):
             case Confirmed() | Gone() | Refused() | Renewed():
                 if own:
                     self._answered(peer, message)
+            case AskReceipt():
+                self._send_message(peer, Receipt(message.id))
+            case Receipt():
+                self._leader_client.received(message)
             case LogPart():
                 pass  # this node has the log itself
             case _:
@@ -501,6 +507,7 @@ class RaftStore(StoreClient):
             self._transport.keep_linked(set(map(name_of, configuration.members)))
             self._transport.joined(self._data_dir.cluster_id)
         self._leader_service.tick()
+        self._member_service.tick()
 
     def _disk_hangs(self) -> bool:
         silence_s = self._stall.look(self._replica.syncing) * self._timing.heartbeat_s / 2

@@ -4,12 +4,15 @@ import asyncio
 import gc
 from dataclasses import replace
 
+import crc32c
 import pytest
 
 from quorate.consensus import NoQuorum, Put, RaftStore, StoreChannel, StoreStopped, Timing
 from quorate.consensus.engines.client import protocol
 from quorate.consensus.engines.member.store import MemberStore
-from quorate.consensus.raft import Configuration
+from quorate.consensus.engines.raft import member_service
+from quorate.consensus.raft import SNAPSHOT_LIMIT_BYTES, Configuration, SnapshotMeta
+from quorate.consensus.raft.messages import SnapshotChunk
 from quorate.consensus.state.commands import (
     CloseSession,
     Command,
@@ -19,6 +22,7 @@ from quorate.consensus.state.commands import (
     Txn,
     encode,
 )
+from quorate.core import DecodeError
 from tests.consensus.engines.raft.cluster import store_message
 from tests.consensus.engines.raft.virtual import run_virtual
 from tests.consensus.engines.raft.world import World, outcome_of
@@ -378,5 +382,46 @@ def test_a_member_leaves_a_replica_whose_disk_hangs_although_it_still_answers() 
             writing = asyncio.ensure_future(put(store, b"k"))
             await world.until(lambda: store._source != "c", within_s=12.0)
             await writing
+
+    run_virtual(main())
+
+
+def test_the_keepalives_of_members_travel_in_messages_that_no_rate_cap_drops() -> None:
+    most, name = (1 << 63) - 1, "n" * 100
+    renewed = protocol.encode(protocol.Renewed(most, most, (most,) * member_service.RENEWALS, ()))
+    detour = protocol.Relayed(0, name, name, StoreChannel.STORE, bytes(protocol.ID_BYTES) + renewed)
+    assert protocol.ID_BYTES + len(protocol.encode(detour)) <= 1024
+
+
+def send_snapshot(world: World, data: bytes, size_bytes: int) -> None:
+    """Send the member the beginning of a snapshot, in the name of its replica."""
+    source = member(world)._source
+    assert source is not None
+    raft = world[source]._replica.raft
+    meta = SnapshotMeta(raft.last_index + 50, raft.term, raft.configuration, crc32c.crc32c(data), size_bytes)
+    part = protocol.LogPart(
+        0, world[source].status().leader or "", SnapshotChunk(raft.term, 0, meta, 0, data)
+    )
+    member(world).receive(source, StoreChannel.STORE, world.store_payload(source, part))
+
+
+def test_a_member_refuses_a_snapshot_that_is_no_state_and_goes_on() -> None:
+    async def main() -> None:
+        async with world_with("m") as world:
+            await ready(world, "m")
+            send_snapshot(world, b"nonsense", len(b"nonsense"))
+            await put(member(world), b"after")
+            assert await member(world).get(b"after") is not None
+
+    run_virtual(main())
+
+
+def test_a_member_does_not_receive_a_snapshot_that_is_larger_than_any_state() -> None:
+    async def main() -> None:
+        async with world_with("m") as world:
+            await ready(world, "m")
+            with pytest.raises(DecodeError, match="at most"):
+                send_snapshot(world, b"the beginning", SNAPSHOT_LIMIT_BYTES + 1)
+            await put(member(world), b"after")
 
     run_virtual(main())

@@ -157,3 +157,24 @@ def test_only_replicas_speak_for_others_to_a_healthy_one_and_an_invalid_message_
             assert len(await world["a"].sessions()) == sessions and encode(message)
 
     run_virtual(main())
+
+
+def test_a_detour_stays_when_a_rate_cap_drops_a_large_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with World() as world:
+            await world.led_by("a")
+            cut(world, "ac")
+            await put(world["c"], b"before")
+            send, dropped, detour = world.send, list[bytes](), world["a"]._detours._detours["c"]
+
+            def capped(source: str, target: str, channel: StoreChannel, payload: bytes) -> bool:
+                if (source, target) == ("b", "c") and len(payload) > 1024 and len(dropped) < 3:
+                    dropped.append(payload)
+                    return False
+                return send(source, target, channel, payload)
+
+            monkeypatch.setattr(world, "send", capped)
+            await put(world["c"], b"large", bytes(2000))
+            assert dropped and world["a"]._detours._detours["c"] is detour
+
+    run_virtual(main())
