@@ -87,8 +87,6 @@ class Member:
 
     `since`: the node has not started again since this revision, and still knows all states that it has had since then. 0
     says nothing.
-
-    `bulk`: the node can receive large states in parts (`routing/bulk.py`). Earlier versions cannot.
     """
 
     node: str
@@ -103,7 +101,6 @@ class Member:
     since: int = 0
     cordoned: bool = False
     stopping: bool = False
-    bulk: bool = False
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -137,10 +134,8 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     weight = float(member.weight)
     labels = member.labels
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
-    if labels.roles or labels.zone or labels.version or member.cordoned or member.stopping or member.bulk:
+    if labels.roles or labels.zone or labels.version or member.cordoned or member.stopping:
         later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
-    if member.bulk:
-        later.append(True)
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -182,6 +177,5 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 since,
                 cordoned,
                 stopping,
-                bulk=more[8:9] == [True],
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

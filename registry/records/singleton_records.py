@@ -18,9 +18,6 @@ CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this si
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
 # Of a state: above this, it cannot move to another node. Encoding blocks the loop, and must take much less time than a session lasts.
 STATE_BYTES = 256 * 1024 * 1024
-WHOLE_BYTES = (
-    64 * 1024 * 1024
-)  # the same for a node of an earlier version, which gets the state as one message
 MISSING_LIMIT = 16  # states of earlier owners that the store lists for each singleton
 PATIENT_TRIES = 5  # calls wait for a singleton that has failed to start fewer times than this
 STEADY_S = 10.0  # a process that ran for this long had started well: the next failure counts as the first

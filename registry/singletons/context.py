@@ -16,7 +16,7 @@ from quorate.registry.entities.versions import Versioned
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.parking import Parking
-from quorate.registry.records.singleton_records import WHOLE_BYTES, Missing
+from quorate.registry.records.singleton_records import Missing
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.bulk import Bulk, WithState, large_states
 from quorate.registry.routing.lost_links import LostLinks
@@ -150,18 +150,10 @@ class HostContext:
 
     def send_state(self, to: Pid, name: bytes, item: WithState) -> None:
         """Send a message with a state to a host, in parts if it is large."""
-        if to != self.pid and large_states(item) and self._takes_bulk(to):
+        if to != self.pid and large_states(item):
             self.bulk.send(to, name, item)
         else:
             self.transport.send(to, name, item)
-
-    def state_limit(self, to: Pid | None, limit_bytes: int) -> int:
-        """`limit_bytes`, or less if this host is of an earlier version."""
-        return limit_bytes if to is None or self._takes_bulk(to) else min(limit_bytes, WHOLE_BYTES)
-
-    def _takes_bulk(self, host: Pid) -> bool:
-        member = self.directory.members.get(host.node)
-        return member is not None and member.host == host and member.bulk
 
     def left_nothing(self, state: Missing) -> bool:
         """Whether a state that the store lists as missing certainly does not exist, because its node has none."""

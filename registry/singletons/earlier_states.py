@@ -519,15 +519,14 @@ class Offers:
     def _offer(self, to: Pid, parked: ParkedState) -> bool:
         """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
         transport, size = self._host.transport, len(parked.data)
-        limit = self._host.state_limit(to, STATE_BYTES)
-        if to != self._host.pid and size > limit:
+        if to != self._host.pid and size > STATE_BYTES:
             log.error(
                 "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
                 "It is kept here until the singleton runs on this node again.",
                 decode_name(parked.name),
                 parked.fence,
                 size,
-                limit,
+                STATE_BYTES,
             )
             return False
         if not transport.reachable(to) or (size > CHECKPOINT_BYTES and transport.is_full(to)):

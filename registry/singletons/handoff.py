@@ -75,9 +75,8 @@ def _may_link(runner: RunnerBase) -> bool:
 def _may_move(runner: RunnerBase, size: int) -> bool:
     """Whether a state of this size may move to another node. If not, the singleton stays here."""
     before, runner.cannot_move = runner.cannot_move, None
-    limit = runner.host.state_limit(runner.machine.target, STATE_BYTES)
-    if size > limit:
-        runner.cannot_move = f"its state of {size} bytes is over the limit of {limit}; make it smaller"
+    if size > STATE_BYTES:
+        runner.cannot_move = f"its state of {size} bytes is over the limit of {STATE_BYTES}; make it smaller"
         if before is None:
             log.error(
                 "the singleton %r stays on %s: %s", runner.term, runner.host.node.name, runner.cannot_move
@@ -90,7 +89,7 @@ def _may_move(runner: RunnerBase, size: int) -> bool:
             size,
             STATE_BYTES,
         )
-    return size <= limit
+    return size <= STATE_BYTES
 
 
 async def take_state(runner: RunnerBase, instance: Instance, phase: Phase) -> bool:

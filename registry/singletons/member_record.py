@@ -49,7 +49,6 @@ class MemberRecord:
             since=0 if self._host.parking.any_aside else self.first_session,
             cordoned=self.cordoned,
             stopping=self.drained,
-            bulk=True,
         )
 
     def write(self) -> None:

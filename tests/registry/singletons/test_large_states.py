@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,12 +10,10 @@ import pytest
 from quorate.consensus import OutcomeUnknown
 from quorate.core import QuorateError, Ref
 from quorate.registry import Name, Parked, Singleton, Singletons
-from quorate.registry.records.members import Member
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, MISSING_LIMIT
 from quorate.registry.routing import bulk
 from quorate.registry.routing.messages import BulkBegin, BulkPart, BulkReceived, StateReceived
-from quorate.registry.singletons.member_record import MemberRecord
 from quorate.registry.singletons.owner_store import OwnerStore
 from quorate.registry.singletons.runner_base import RunnerBase
 from tests.registry.support import MemoryDisk, MemoryFile, Singles, limit_disk
@@ -341,19 +338,6 @@ def test_a_slow_transfer_continues_beyond_the_time_limit_and_lets_other_calls_pa
             monkeypatch.undo()
             nodes["a"]._transport.submit(held.pop())
             await nodes.runs_on("x", "b")
-            assert await nodes.call(Heavy.is_filled)
-
-    run(main())
-
-
-def test_a_node_of_an_earlier_version_gets_the_state_as_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    member: Callable[[MemberRecord], Member] = MemberRecord._member
-    monkeypatch.setattr(MemberRecord, "_member", lambda self: replace(member(self), bulk=False))
-
-    async def main() -> None:
-        intercept(monkeypatch, lambda item, deliver: None if type(item) is BulkPart else deliver())
-        async with started() as nodes:
-            await nodes.moved("b")
             assert await nodes.call(Heavy.is_filled)
 
     run(main())
