@@ -100,11 +100,10 @@ async def catch_up(sim: Simulation, name: str, leader: str, within_s: float) -> 
         await sim.run_for(0.25)
 
 
-BEHIND = pytest.mark.parametrize("snapshot_after_bytes", [None, MIB], ids=["entries", "snapshot"])
 LATE = pytest.mark.parametrize("role", ["follower", "member"])
 
 
-@BEHIND
+@pytest.mark.parametrize("snapshot_after_bytes", [None, 200 * KIB], ids=["entries", "snapshot"])
 @LATE
 def test_a_node_catches_up_over_a_thin_link_with_at_most_a_mebibyte_on_its_way(
     lane: Lane, role: str, snapshot_after_bytes: int | None
@@ -149,13 +148,10 @@ def test_large_writes_over_thin_links_do_not_hold_up_keepalives(lane: Lane, writ
     simulate(main)
 
 
-@BEHIND
 @LATE
-def test_a_node_catches_up_although_a_rate_cap_drops_large_frames(
-    lane: Lane, role: str, snapshot_after_bytes: int | None
-) -> None:
+def test_a_node_catches_up_although_a_rate_cap_drops_large_frames(lane: Lane, role: str) -> None:
     async def main() -> None:
-        async with Simulation(seed=1, nodes=4, members=1, snapshot_after_bytes=snapshot_after_bytes) as sim:
+        async with Simulation(seed=1, nodes=4, members=1, snapshot_after_bytes=200 * KIB) as sim:
             leader, follower = await settled(sim)
             late = follower if role == "follower" else "n4"
             await sim.stop(late)

@@ -108,3 +108,10 @@ def test_a_state_that_no_owner_has_had_is_missing_or_known_to_be_forgotten(steps
         for ended in range(1, fence + 1):
             if ended not in taken:
                 assert history.lacks(ended) or not history.knows(ended)
+
+
+def test_a_member_record_with_a_field_that_is_no_longer_written_is_read() -> None:
+    member = Member("a@h:1", 2, HOST, 2, cordoned=True)
+    fields = CODEC.decode(members.encode_member(CODEC, member))
+    assert isinstance(fields, list)
+    assert members.decode_member(CODEC, stored(CODEC.encode([*fields, True]))).cordoned

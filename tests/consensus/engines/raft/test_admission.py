@@ -16,10 +16,16 @@ from quorate.consensus.engines.client.admission import (
     Congestion,
     RequestWindow,
 )
+from quorate.consensus.engines.client.protocol import Receipt
 from quorate.consensus.errors import NoQuorum, Overloaded, StoreStopped
 from quorate.consensus.state.commands import COMMAND_LIMIT_BYTES, REQUEST_LIMITS
 from quorate.consensus.store import Timing
+from quorate.consensus.transport import StoreChannel
 from tests.support import ManualClock, run, turns
+
+from .cluster import store_message
+from .virtual import run_virtual
+from .world import World, put
 
 
 def test_the_window_is_within_what_replicas_remember() -> None:
@@ -310,3 +316,22 @@ def test_the_queue_itself_has_an_end() -> None:
         await turns(3)
 
     run(main())
+
+
+def test_proposals_that_wait_for_a_lost_receipt_are_sent_after_the_next_one() -> None:
+    async def main() -> None:
+        async with World() as world:
+            await world.led_by("a")
+            lost: list[bytes] = []
+
+            def lose(source: str, target: str, lane: StoreChannel, payload: bytes) -> bool:
+                if lane is StoreChannel.STORE and not lost and isinstance(store_message(payload), Receipt):
+                    lost.append(payload)
+                    return True
+                return False
+
+            world.hold = lose
+            await asyncio.gather(*(put(world["b"], key, bytes(600_000)) for key in (b"one", b"two")))
+            assert lost
+
+    run_virtual(main())
