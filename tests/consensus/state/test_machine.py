@@ -368,8 +368,9 @@ def test_the_limits_of_a_session_are_those_of_the_entry_that_opened_it_also_afte
         assert machine.applied_index == index + 7
 
 
-def test_opening_a_session_costs_the_same_however_many_there_are() -> None:
+def test_opening_a_session_costs_the_same_however_many_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
     """Linear in the number of sessions, this took minutes."""
+    monkeypatch.setattr(machine_module, "HOLDER_SESSIONS_LIMIT", machine_module.ALL_SESSIONS_LIMIT)
     machine = StoreMachine()
     for number in range(30_000):
         opened = machine.apply(number + 1, encode(open_of("a", b"%d" % number)))
