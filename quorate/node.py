@@ -381,6 +381,7 @@ class Node(ProcessNode):
     def status(self, *, limit: int | None = None) -> dict[str, Any]:
         """Describe the node, its store and at most `limit` singletons as plain values, as in `quorate status`."""
         store = self._store.status() if self._store is not None else None
+        links = self._layer.stats() if self._layer is not None else {}
         shown = self._singletons.status(limit) if self._singletons is not None else []
         return {
             "name": self.name,
@@ -390,7 +391,7 @@ class Node(ProcessNode):
             "store": asdict(store) | {"voters": list(store.voters)} if store is not None else None,
             "session_valid_for_s": self._store.session.valid_for_s() if self._store is not None else 0.0,
             "singletons": [inspection.singleton(one) for one in shown],
-            "links": {peer: asdict(stats) for peer, stats in self.link_stats().items()},
+            "links": {peer: asdict(stats) for peer, stats in links.items()},
             "waits_for": self.health().why,
             "more_singletons": self._singletons.count() - len(shown) if self._singletons is not None else 0,
         }

@@ -39,16 +39,6 @@ class SingletonMessage:
     item: object
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
-    """A part of an encoded message that is too large to be sent whole. `index` counts from 0; `left` pieces follow."""
-
-    sender: Pid
-    index: int
-    left: int
-    data: bytes
-
-
 @record(frozen=True, slots=True)
 class Call:
     """The content of a call or cast within a node."""
@@ -198,7 +188,6 @@ class BulkReceived:
 
 
 NAMES_ON_THE_WIRE: dict[type, str] = {
-    Piece: "Piece",
     StateTransfer: "Prepare",
     StateReceived: "Prepared",
     DiscardState: "Forget",

@@ -17,7 +17,6 @@ from typing import Any, Protocol, TypeVar
 
 from quorate.core import (
     Busy,
-    DecodeError,
     Down,
     MonitorRef,
     NodeLost,
@@ -25,20 +24,18 @@ from quorate.core import (
     Pid,
     ProcessNode,
     QuorateError,
-    TooLarge,
     WhenFull,
     start_proxy,
 )
 
 from .delivery_machine import Bounce, Envelope, Flushed, Lost
-from .messages import CallAnswer, Piece, SingletonMessage, pack_content, teach
+from .messages import CallAnswer, SingletonMessage, pack_content, teach
 from .route_machine import RoutedMessage
 
 log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
 
-PIECE_BYTES = 256 * 1024  # of a message that is too large to be sent whole
 LINK_S = 5.0  # for a caller's node to make the link for which its replies wait
 REPLIES = (CallAnswer, Bounce, Flushed, Lost)  # what hosts send to routers
 
@@ -72,10 +69,9 @@ class SingletonTransport:
         self._watched: dict[Pid, MonitorRef] = {}
         # By node: messages that wait for space in the link's send queue. They may be large states of thousands of
         # singletons. The link itself would be closed if it had to keep so much.
-        self._waiting: dict[str, deque[tuple[Pid, SingletonMessage | Piece]]] = {}
+        self._waiting: dict[str, deque[tuple[Pid, SingletonMessage]]] = {}
         # By node: replies that wait for a link, because perhaps only the caller's node can make it.
         self._unlinked: dict[str, list[tuple[Pid, SingletonMessage]]] = {}
-        self._pieces: dict[Pid, list[bytes]] = {}  # of incomplete messages, by sender
         self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._subscription = node.on_nodes(self._node_event)
         self.pid = start_proxy(node.kernel, self._arrived, "singletons").pid
@@ -123,7 +119,7 @@ class SingletonTransport:
         return host.node in self._waiting
 
     def send(self, to: Pid, name: bytes, item: object) -> None:
-        """Send a message about a singleton, in pieces if it is too large.
+        """Send a message about a singleton.
 
         If the link is lost, `host_down` is called; if there can be none, `not_sent`. A reply waits for `LINK_S` until there is a
         link, made by either node. Raises `EncodeError`, and `TooLarge` if the arguments of a call are too large.
@@ -159,57 +155,21 @@ class SingletonTransport:
             return
         self.watch(to)
         queue = self._waiting.get(to.node)
-        waiting: list[SingletonMessage | Piece] = [message]
-        try:
-            if queue is None:
-                self._write(to, message)
-                return
+        if queue is not None:
             self._kernel.codec.encode_attached(
                 [message], []
             )  # raise `EncodeError` now, not when there is space
+            queue.append((to, message))
+            return
+        try:
+            self._write(to, message)
         except Busy:
-            pass
-        except TooLarge:
-            waiting = self._cut(message)
-        if queue is None:
-            self._waiting[to.node] = queue = deque()
+            self._waiting[to.node] = queue = deque([(to, message)])
             self.task(self._empty(to.node, queue))
-        queue.extend((to, part) for part in waiting)
 
-    def _write(self, to: Pid, message: SingletonMessage | Piece) -> None:
+    def _write(self, to: Pid, message: SingletonMessage) -> None:
         """Send as this transport, whichever process has caused it, so that all messages keep their order. Raises `Busy`."""
         self._kernel.remote.send(to, message, WhenFull.REFUSE, self.pid)
-
-    def _cut(self, message: SingletonMessage) -> list[SingletonMessage | Piece]:
-        data = self._kernel.codec.encode(message, limited=False)
-        starts = range(0, len(data), PIECE_BYTES)
-        return [
-            Piece(self.pid, index, len(starts) - index - 1, data[start : start + PIECE_BYTES])
-            for index, start in enumerate(starts)
-        ]
-
-    def _piece_arrived(self, piece: Piece) -> None:
-        """Join the pieces of a message, which arrive in order.
-
-        If the link is lost, the rest of the message is dropped, and its sender is notified of the loss.
-        """
-        pieces = self._pieces.setdefault(piece.sender, [])
-        if piece.index == 0:
-            pieces.clear()
-        if piece.index != len(pieces):
-            return
-        pieces.append(piece.data)
-        if piece.left:
-            return
-        del self._pieces[piece.sender]
-        try:
-            self._arrived(self._kernel.codec.decode(b"".join(pieces), limited=False))
-        except DecodeError as error:
-            log.error(
-                "dropped a singleton message from %s, because it cannot be decoded here: %s",
-                piece.sender.node,
-                error,
-            )
 
     def watch(self, host: Pid) -> None:
         """Have `host_down` called when this host becomes unreachable."""
@@ -231,7 +191,7 @@ class SingletonTransport:
         packed = RoutedMessage(message.sequence, content, message.call)
         return Envelope(envelope.router, envelope.fence, packed)
 
-    async def _empty(self, node: str, queue: deque[tuple[Pid, SingletonMessage | Piece]]) -> None:
+    async def _empty(self, node: str, queue: deque[tuple[Pid, SingletonMessage]]) -> None:
         """Send the waiting messages as space becomes available."""
         while queue:
             await self._kernel.remote.drained(queue[0][0], self.pid)
@@ -250,8 +210,6 @@ class SingletonTransport:
     def _arrived(self, message: object) -> None:
         if type(message) is SingletonMessage:
             self.submit(self._reader.message_arrived, message.name, message.item)
-        elif type(message) is Piece:
-            self._piece_arrived(message)
         else:
             log.warning("%s dropped a message of an unknown type", self.pid)
 
@@ -267,8 +225,6 @@ class SingletonTransport:
                 self._send(to, reply)
             self.submit(self._reader.node_up, event.node, event.creation)
         else:
-            for sender in [one for one in self._pieces if one.node == event.node]:
-                del self._pieces[sender]
             queue = self._waiting.pop(event.node, None)
             if queue is not None:
                 queue.clear()

@@ -45,7 +45,7 @@ def test_the_names_that_travel_do_not_change_when_a_class_moves() -> None:
     node = ProcessNode("n@127.0.0.1:1", runtime=real_runtime(), creation=1)
     teach(Codec(), node.exports)
     own = {"quorate.core.supervision.supervisor.ChildInfo", "quorate.core.supervision.supervisor.ChildCounts"}
-    messages = "Piece Prepare Prepared Forget Ask Offer Nothing Refused Owner Flush Flushed Lost"
+    messages = "Prepare Prepared Forget Ask Offer Nothing Refused Owner Flush Flushed Lost"
     messages += " BulkBegin BulkPart BulkReceived"
     assert set(node.exports._names.values()) == own | {
         f"quorate.singleton.1.{name}" for name in messages.split()
