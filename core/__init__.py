@@ -104,6 +104,7 @@ from .values.canonical import canonical
 from .values.codec import Code, Codec
 from .values.exports import Exports, Factory
 from .values.frames import Channel, Lane, WhenFull
+from .values.message_types import RegisteredType, register_type
 from .values.packing import pack, split, unpack
 from .values.pid import (
     Alias,
@@ -225,6 +226,7 @@ __all__ = [
     "RealEntropy",
     "RealNetwork",
     "Ref",
+    "RegisteredType",
     "RemoteError",
     "RemoteName",
     "Reply",
@@ -266,6 +268,7 @@ __all__ = [
     "real_runtime",
     "record",
     "reentrant",
+    "register_type",
     "remove_tree",
     "resolve_cookie",
     "safe_repr",

@@ -276,7 +276,7 @@ class ProcessNode:
         return Ref(self.kernel, cell.pid)
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
-        """Allow other nodes to start a server class or function, or a dataclass or enum to be sent between nodes.
+        """Allow other nodes to start a server class or function, or a type to be sent between nodes.
 
         See `Exports.export`.
         """

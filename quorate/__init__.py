@@ -106,6 +106,7 @@ from quorate.core import (
     child,
     raises,
     reentrant,
+    register_type,
 )
 from quorate.hashing import Ring
 from quorate.registry import (
@@ -288,5 +289,6 @@ __all__ = [
     "only_one",
     "raises",
     "reentrant",
+    "register_type",
     "run",
 ]

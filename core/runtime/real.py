@@ -8,6 +8,7 @@ import asyncio
 import math
 import os
 import random
+import re
 import secrets
 import shutil
 import socket
@@ -17,9 +18,11 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextvars import Context
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
+from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
+from zoneinfo import ZoneInfo
 
 from .fork_guard import FORK_GUARD
 from .loop_monitor import RealLoopMonitor
@@ -277,3 +280,18 @@ def make_temporary_dir(prefix: str) -> Path:
 def remove_tree(path: str | Path) -> None:
     """Remove a directory and its content. Files that cannot be removed stay."""
     shutil.rmtree(path, ignore_errors=True)
+
+
+ZONE_KEY = re.compile(r"[A-Z][\w+-]{0,31}(/[A-Z][\w+-]{0,31}){0,2}", re.ASCII)
+"""The form of a key in the IANA database. No other file in its directory has such a name."""
+
+
+@lru_cache(maxsize=1024)
+def load_time_zone(key: str) -> ZoneInfo:
+    """The time zone with a key that a peer has sent. Its small file is read only once. Raises `ValueError`."""
+    if not ZONE_KEY.fullmatch(key):
+        raise ValueError(f"{key[:100]!r} is not the key of a time zone")
+    try:
+        return ZoneInfo(key)
+    except (KeyError, ValueError, OSError) as error:
+        raise ValueError(f"this node lacks the time zone {key!r}; install or update tzdata") from error

@@ -21,7 +21,7 @@ def has_large(parts: Iterable[Any], depth: int = _DEPTH) -> bool:
     This runs for every message, so it does not look further.
     """
     for part in parts:
-        if (kind := type(part)) in _OF_INTEREST and part:
+        if (kind := type(part)) is not int and kind in _OF_INTEREST and part:
             if kind is list or kind is dict:
                 inner = part if kind is list else part.values()
                 if depth and has_large(

@@ -1,13 +1,30 @@
 """Encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as keys."""
 
 import math
+from datetime import datetime, time
+from decimal import Decimal
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from quorate.core.errors import EncodeError
 
-from .codec import DEPTH_LIMIT, Codec
+from .codec import DEPTH_LIMIT, Code, Codec
+from .codec.extensions import datetime_from_text, isoformat
 
-_CANONICAL = Codec()
+
+def _refuse(value: object) -> object:
+    raise EncodeError("a name cannot have this type, since equal values of it can differ; use a string")
+
+
+def _codec() -> Codec:
+    codec = Codec()
+    codec.extend(datetime, Code.DATETIME, isoformat, datetime_from_text)  # with an offset, not with its zone
+    for kind, code in ((Decimal, Code.DECIMAL), (time, Code.TIME), (ZoneInfo, Code.ZONE)):
+        codec.extend(kind, code, _refuse, _refuse)
+    return codec
+
+
+_CANONICAL = _codec()
 
 
 def canonical(value: object) -> bytes:
@@ -15,7 +32,7 @@ def canonical(value: object) -> bytes:
 
     Dicts and sets are sorted by the bytes of their keys, and -0.0 becomes 0.0. Values of different types are
     different names: 1, 1.0 and True, or ("a", 1) and ["a", 1]. `Codec.decode` decodes the result. Raises
-    `EncodeError` for NaN and for types that have to be exported, and `TooLarge`.
+    `EncodeError` for NaN, `Decimal`, `time`, `ZoneInfo` and types that have to be exported, and `TooLarge`.
     """
     return _CANONICAL.encode(_ordered(value, 0), "name")
 

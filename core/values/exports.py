@@ -15,6 +15,9 @@ from typing import Any, Literal, TypeVar
 
 from quorate.core.errors import ConfigError
 
+from .codec.extensions import OWN_TYPES
+from .message_types import RegisteredType, field_names_of, why_not_whole
+
 T = TypeVar("T")
 Code = Literal["server", "event handler"]
 
@@ -35,18 +38,23 @@ class Factory:
 
 
 class Exports:
-    """Exported servers, event handlers, bodies, message types and exceptions. `@exports.export` is a decorator."""
+    """Exported servers, event handlers, bodies, message types and exceptions.
+
+    `@exports.export` is a decorator, and `Node(exports=[exports])` exports all that it has collected until then.
+    """
 
     def __init__(self) -> None:
         self._things: dict[str, Any] = {}
         self._names: dict[Any, str] = {}
         self._factories: dict[type, Factory] = {}
+        self._registered: dict[type, RegisteredType[Any]] = {}
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Export an object under a name, and return it.
 
-        It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, an enum or an
-        exception type, or a `Factory`. Exporting the same object twice has no effect.
+        It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, msgspec struct or
+        pydantic model, a named tuple, an enum or an exception type. It can also be the result of `factory` or
+        `register_type`, or other `Exports`. Exporting the same object twice has no effect.
 
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
@@ -55,15 +63,37 @@ class Exports:
 
         Raises `ConfigError` if the object cannot be exported, or if another one has the name.
         """
-        if isinstance(thing, Factory):
+        if isinstance(thing, Exports):
+            thing._export_to(self)
+        elif isinstance(thing, Factory):
             if self._factories.get(thing.kind, thing) is not thing:
                 raise ConfigError(f"{thing.kind!r:.200} is already exported with another factory")
             self.export(thing.kind, name or thing.name, formerly=formerly)
             self._factories[thing.kind] = thing
-            return thing
-        problem = self._problem(thing)
-        if problem is not None:
+        elif isinstance(thing, RegisteredType):
+            self._register(thing, name or thing.name, tuple(formerly))
+        elif (problem := self._problem(thing)) is not None:
             raise ConfigError(f"{thing!r:.200} cannot be exported: {problem}")
+        else:
+            self._name(thing, name, tuple(formerly))
+        return thing
+
+    def _export_to(self, other: "Exports") -> None:
+        for thing, name in self._names.items():
+            formerly = [one for one, named in self._things.items() if named is thing and one != name]
+            described = self._factories.get(thing) or self._registered.get(thing) or thing
+            other.export(described, name, formerly=formerly)
+
+    def _register(self, registered: RegisteredType[Any], name: str | None, formerly: tuple[str, ...]) -> None:
+        kind: Any = registered.kind
+        if not isinstance(kind, type) or kind in OWN_TYPES or runs_as(kind) is not None:
+            raise ConfigError(f"{kind!r:.200} cannot be registered: use a class that cannot be sent already")
+        if kind in self._names and self._registered.get(kind) != registered:
+            raise ConfigError(f"{kind!r:.200} is already exported in another form")
+        self._name(kind, name, formerly)
+        self._registered[kind] = registered
+
+    def _name(self, thing: object, name: str | None, formerly: tuple[str, ...]) -> None:
         known = self._names.get(thing)
         name = name or known or default_name(thing)
         if known is not None and known != name:
@@ -73,7 +103,6 @@ class Exports:
                 raise ConfigError(f"the name {one!r} is already used for {self._things[one]!r:.200}")
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
-        return thing
 
     def factory_of(self, kind: type) -> Factory | None:
         """The factory with which a class was exported, if any."""
@@ -112,31 +141,22 @@ class Exports:
         thing = self._things.get(name)
         return thing if isinstance(thing, type) else None
 
+    def registration(self, kind: type) -> RegisteredType[Any] | None:
+        """See `MessageTypes`."""
+        return self._registered.get(kind)
+
     def _problem(self, thing: object) -> str | None:
         if inspect.iscoroutinefunction(thing):
             return None
         if isinstance(thing, type):
-            if runs_as(thing) is not None or issubclass(thing, Enum | Exception):
+            if runs_as(thing) is not None or issubclass(thing, Enum | Exception) or thing in self._registered:
                 return None
-            if dataclasses.is_dataclass(thing):
-                frozen: bool = thing.__dataclass_params__.frozen  # type: ignore[attr-defined]  # not in typeshed
-                if not frozen:
-                    return "the sender and the receiver share a message, so its dataclass needs frozen=True"
-                return _cannot_be_made_again(thing)
+            if (names := field_names_of(thing)) is not None:
+                return why_not_whole(thing, names)
         return (
-            "only GenServer and EventHandler classes, async def bodies, frozen dataclasses, enums and exception types "
-            "can be exported"
+            "only GenServer and EventHandler classes, async def bodies, frozen dataclasses, structs and models, named "
+            "tuples, enums and exception types can be exported; for other classes, export quorate.register_type(...)"
         )
-
-
-def _cannot_be_made_again(message: type) -> str | None:
-    """Why a receiver could not create a message by calling its class with the values of all fields, or None."""
-    fields = [field.name for field in dataclasses.fields(message)]
-    try:
-        inspect.signature(message).bind(**dict.fromkeys(fields))
-    except TypeError as error:
-        return f"it cannot be created from its fields ({error}); do not use field(init=False) or InitVar"
-    return None
 
 
 def default_name(thing: object) -> str:

@@ -9,24 +9,24 @@ from quorate.core.errors import DecodeError, EncodeError, QuorateError
 
 AS_FLOAT, AS_DATETIME = 1, 3  # how msgpack decodes its own timestamps, which this library never sends
 _BUFFER_BYTES = 64 * 1024  # of a kept packer
-_KEPT_PACKERS = 8  # only deeply nested values need more at the same time
+_KEPT_PACKERS = 8  # only many threads need more at the same time
+UNCHECKED_BYTES = 1024  # up to this size, data needs no `check_complete`
 MEMBERS_LIMIT = 64 * 1024  # 4096 Raft entries, each with its own term, need 16,400
 
 A = TypeVar("A", list[Any], tuple[Any, ...])
 
 
-class Packers:
+class _Packers:
     """A pool of msgpack packers, because creating one costs more than packing a small value.
 
-    Only one call at a time uses a packer, even with threads, nested extensions and finalizers.
+    Only one call at a time uses a packer, even with threads and finalizers.
     """
 
-    def __init__(self, **options: Any) -> None:
-        self._options = options
+    def __init__(self) -> None:
         self._free: list[Any] = []
 
     def pack(self, value: object) -> bytes:
-        packer = self._free.pop() if self._free else msgpack.Packer(buf_size=_BUFFER_BYTES, **self._options)
+        packer = self._free.pop() if self._free else msgpack.Packer(buf_size=_BUFFER_BYTES)
         data: bytes = packer.pack(value)  # a packer that raised is discarded
         # A packer's buffer grows to the size of its data and stays that large.
         if len(data) <= _BUFFER_BYTES and len(self._free) < _KEPT_PACKERS:
@@ -34,7 +34,7 @@ class Packers:
         return data
 
 
-_raw = Packers()
+_raw = _Packers()
 
 
 def pack(value: object) -> bytes:
@@ -63,6 +63,8 @@ def unpack(
     """
     counter = _counter(members_limit) if len(data) > members_limit else None  # smaller data cannot have more
     try:
+        if len(data) > UNCHECKED_BYTES:
+            check_complete(data)
         return msgpack.unpackb(
             data,
             use_list=use_list,
@@ -70,13 +72,26 @@ def unpack(
             ext_hook=no_extensions,
             timestamp=AS_FLOAT,
             max_map_len=keys_limit,
-            max_array_len=members_limit,
+            max_array_len=min(members_limit, len(data)),
             list_hook=counter,
         )
     except QuorateError:
         raise
     except (ValueError, TypeError, OverflowError, RecursionError, MemoryError) as error:
         raise DecodeError(f"invalid msgpack: {explain(error)}") from error
+
+
+def check_complete(data: bytes | bytearray | memoryview) -> None:
+    """Raises `DecodeError` if arrays have fewer members than their headers say.
+
+    msgpack allocates each array when it reads the header. For a thousand nested false headers, that takes seconds.
+    """
+    unpacker = msgpack.Unpacker(read_size=len(data), max_buffer_size=len(data))
+    unpacker.feed(data)
+    try:
+        unpacker.skip()
+    except msgpack.OutOfData:
+        raise DecodeError("invalid msgpack: the data is incomplete") from None
 
 
 def split(data: bytes) -> list[bytes]:

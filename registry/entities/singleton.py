@@ -42,7 +42,7 @@ from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from inspect import isawaitable, signature
-from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin
 
 from quorate.core import (
     CallerError,
@@ -55,6 +55,7 @@ from quorate.core import (
     call_method,
     method_name,
 )
+from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
 from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
@@ -144,8 +145,8 @@ class Singleton(GenServer, Generic[State]):
     `upgrade` is called before `take_over` and `reconcile`. A class with a lower version does not start with a later state.
     """
 
-    state_types: ClassVar[Sequence[type]] = ()
-    """More dataclasses and enums to export with the class, such as those of earlier versions of its state."""
+    state_types: ClassVar[Sequence[type | RegisteredType[Any]]] = ()
+    """More types to export with the class: those of earlier versions of its state, and results of `register_type`."""
 
     name: object = None
     fence: int = 0
@@ -316,7 +317,7 @@ class Singleton(GenServer, Generic[State]):
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
 
 
-def state_types(kind: type[Singleton[Any]]) -> list[type]:
+def state_types(kind: type[Singleton[Any]]) -> list[type | RegisteredType[Any]]:
     """The types in a singleton's state, as its class declares them: for `Singleton[Books]`, Books and the types in
     it.
     """
@@ -328,18 +329,19 @@ def state_types(kind: type[Singleton[Any]]) -> list[type]:
         for argument in get_args(generic)
     ]
     declared += kind.state_types
-    found: dict[type, None] = {}
+    found: dict[type, type | RegisteredType[Any]] = {
+        one.kind: one for one in kind.state_types if isinstance(one, RegisteredType)
+    }
     while declared:
         hint = declared.pop()
         declared += get_args(hint)
         if not isinstance(hint, type) or hint in found or hint.__module__ == "builtins":
             continue
-        if dataclasses.is_dataclass(hint):
-            with contextlib.suppress(NameError):  # a name that is local to a function cannot be looked up
-                declared += get_type_hints(hint).values()
-        if dataclasses.is_dataclass(hint) or issubclass(hint, Enum):
-            found[hint] = None
-    return list(found)
+        if (names := field_names_of(hint)) is not None:
+            declared += field_types(hint, names)
+        if names is not None or issubclass(hint, Enum):
+            found[hint] = hint
+    return list(found.values())
 
 
 def factory(kind: type[Singleton[Any]], /, *args: Any, name: str | None = None, **kwargs: Any) -> Factory:

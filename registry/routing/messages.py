@@ -249,14 +249,15 @@ def _from_plain(plain: Any) -> SingletonMessage:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
     kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
-    if kinds == _ANSWER_KINDS and form == _ANSWER:
-        return SingletonMessage(plain[0], CallAnswer(*plain[2:]))
-    if kinds in (_CALL_KINDS, _PLAIN_KINDS) and form in (_SENT, _RETURNED):
+    if form == _ANSWER and kinds[:5] == _ANSWER_KINDS:  # a later version may append fields
+        return SingletonMessage(plain[0], CallAnswer(*plain[2:5]))
+    is_call = kinds[:11] == _CALL_KINDS
+    if (is_call or kinds[:9] == _PLAIN_KINDS) and form in (_SENT, _RETURNED):
         name, _, node, creation, serial, fence, sequence, call, *rest = plain
-        content = PackedPlain(rest[0]) if len(rest) == 1 else PackedCall(rest[0], rest[1], tuple(rest[2]))
+        content = PackedCall(rest[0], rest[1], tuple(rest[2])) if is_call else PackedPlain(rest[0])
         envelope = Envelope(Pid(node, creation, serial), fence, RoutedMessage(sequence, content, call))
         return SingletonMessage(name, envelope if form == _SENT else Bounce(envelope))
-    if len(kinds) == 3 and kinds[0] is bytes and form == _OTHER:
+    if len(kinds) >= 3 and kinds[0] is bytes and form == _OTHER:
         return SingletonMessage(plain[0], plain[2])
     raise DecodeError("an invalid message about a singleton")
 

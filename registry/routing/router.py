@@ -457,7 +457,7 @@ class Router:
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
         match plain:
-            case [bytes(name), bytes(key)]:
+            case [bytes(name), bytes(key), *_]:
                 return self.entity(self._received_ref(name).name, key)
         raise DecodeError(f"{plain!r:.100} is not a reference to an entity")
 

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from dataclasses import InitVar, dataclass, field
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from enum import Enum, Flag, IntEnum
+from enum import CONFORM, Enum, Flag, IntEnum
 from typing import Any
 
 import msgpack
@@ -336,6 +336,10 @@ class Permission(Flag):
     WRITE = 2
 
 
+class Lenient(Flag, boundary=CONFORM):  # the default in Python 3.11.2
+    READ = 1
+
+
 class Meta(type):
     pass
 
@@ -350,8 +354,10 @@ def test_flags_travel_alone_combined_and_empty() -> None:
     codec = Codec(exports)
     for flags in (Permission.READ, Permission.READ | Permission.WRITE, Permission(0)):
         assert codec.decode(codec.encode(flags)) is flags
-    with pytest.raises(DecodeError, match="value 64"):
-        codec.decode(codec._pack(msgpack.ExtType(Code.ENUM, pack([exports.name_of(Permission), 64]))))
+    for kind in (Permission, Lenient):
+        name = exports.name_of(exports.export(kind))
+        with pytest.raises(DecodeError, match="value 64"):
+            codec.decode(codec._pack(msgpack.ExtType(Code.ENUM, pack([name, 64]))))
 
 
 def test_an_exported_class_with_a_metaclass_travels_as_its_name() -> None:

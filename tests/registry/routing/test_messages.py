@@ -49,6 +49,7 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
     codec = make_codec()
     message = m.SingletonMessage(NAME, item)
     assert codec.decode(codec.encode(message)) == message
+    assert m._from_plain([*m._to_plain(message), "a field of a later version"]) == message
 
 
 @pytest.mark.parametrize(
@@ -64,9 +65,8 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
         [NAME, 3, 7, True, b"5"],
         [NAME, 1, "a", 3, 17, 5, 7, True],
         [NAME, 1, "a", 3, 17, 5, 7, 1, b""],
-        [NAME, 0, "a", 3, 17, 5, 7, True, b""],
+        [NAME, 4, "a", 3, 17, 5, 7, True, b""],
         [NAME, 1, "a", 3, 17, 5, 7, True, "add", b"", None],
-        [NAME, 1, "a", 3, 17, 5, 7, True, "add", b"", [], None],
     ],
 )
 def test_a_message_of_another_form_is_refused(plain: object) -> None:

@@ -1,0 +1,374 @@
+"""The half of a `Codec` that turns bytes into values.
+
+A small value with small dicts and ints cannot be slow, so it is decoded without counting. Any other is decoded
+carefully: `Parts` counts, and the `HashGuard` builds its dicts.
+
+A value of a type that this node does not know becomes an `_Unknown`, and so does every extension that needs it. If
+it is in a field that this node ignores, it is dropped with that field. Otherwise `decode` raises `DecodeError`.
+"""
+
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, Flag
+from itertools import islice
+from typing import Any
+
+from msgpack import unpackb
+
+from quorate.core.errors import DecodeError, RemoteError
+from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.values.hash_guard import UNGUARDED, HashGuard
+from quorate.core.values.message_types import MessageTypes, create_model, field_names_of, is_model
+from quorate.core.values.packing import AS_DATETIME, UNCHECKED_BYTES, check_complete, explain
+
+from .extensions import FIELD_COUNTS, KEPT_CODES, KEPT_VALUES, LAYOUTS, Code, checked, datetime_from_text
+from .limits import DEPTH_LIMIT, FLAG_LIMIT_BITS, Parts, uncounted_bytes
+
+log = SafeLogger("quorate.links")
+
+_KEPT_BODY_BYTES = 300
+_SMALL_INT_BYTES = 256
+_ANY_LENGTH = -1
+_TUPLE, _BIG_INT = int(Code.TUPLE), int(Code.BIG_INT)
+_ADVICE = "is exported on this node; export it with node.export()"
+
+
+@dataclass(slots=True, eq=False)
+class _Unknown:
+    """Takes the place of a value whose type this node does not know."""
+
+    problem: str
+
+
+@dataclass(slots=True)
+class _Message:
+    """An exported type with named fields."""
+
+    kind: type
+    names: frozenset[str] | None  # None: it takes any field
+    is_model: bool
+    warned: bool = False
+
+
+class Decoder:
+    """See `Codec`."""
+
+    def __init__(
+        self,
+        messages: MessageTypes,
+        limit_bytes: int,
+        elements_limit: int,
+        monotonic: Callable[[], float] | None,
+    ) -> None:
+        self.limit_bytes = limit_bytes
+        self._messages = messages
+        self._elements_limit = elements_limit
+        self._uncounted_bytes = uncounted_bytes(limit_bytes, elements_limit)
+        self._monotonic = monotonic
+        decoders: dict[Code, Callable[[Any], object]] = {
+            **{layout.code: layout.from_fields for layout in LAYOUTS.values()},
+            Code.TUPLE: lambda body: tuple(_members(body)),
+            Code.SET: lambda body: set(self._keys(_members(body))),
+            Code.FROZENSET: lambda body: frozenset(self._keys(_members(body))),
+            Code.DATETIME: datetime_from_text,
+            Code.CLASS: self._class,
+            Code.MESSAGE: self._message,
+            Code.ENUM: self._enum,
+            Code.EXCEPTION: self._exception,
+            Code.REGISTERED: self._registered,
+            Code.ATTACHMENT: self._attachment,
+        }
+        self._decoders = {int(code): decoder for code, decoder in decoders.items()}
+        self._hook = self._unextend
+        self._message_types: dict[str, _Message] = {}
+        self._decoded: dict[int, dict[bytes, object]] = {code: {} for code in KEPT_CODES}
+        # These describe the value that is being decoded.
+        self._attachments: Sequence[bytes] = ()
+        self._limited = True
+        self._depth = 0
+        self._has_unknown = False
+        self._parts: Parts | None = None  # if it is decoded carefully
+        self._guard: HashGuard | None = None
+
+    def decode(self, data: bytes, *, limited: bool = True) -> Any:
+        """Decode a value that a codec with the same exports encoded. Raises only `DecodeError`.
+
+        The time that this takes is proportional to the size of the value, even if a peer has chosen keys that make
+        dicts slow: such a value is refused. With `limited=False` it is not, since it must not be lost.
+        """
+        if self._depth:
+            return self._decode_within(data, limited)
+        self._limited = limited
+        try:
+            if not limited:
+                value = unpackb(data, ext_hook=self._hook, strict_map_key=False, timestamp=AS_DATETIME)
+            elif len(data) > self._uncounted_bytes or self._attachments:
+                value = self._decode_carefully(data)
+            else:
+                try:
+                    if len(data) > UNCHECKED_BYTES:
+                        check_complete(data)
+                    value = unpackb(
+                        data,
+                        ext_hook=self._hook,
+                        strict_map_key=False,
+                        timestamp=AS_DATETIME,
+                        max_map_len=UNGUARDED,
+                    )
+                except ValueError:  # perhaps a large dict or int
+                    value = self._decode_carefully(data)
+            if self._has_unknown and (unknown := _first_unknown(value)):
+                raise DecodeError(unknown.problem)
+        except DecodeError:
+            raise
+        except Exception as error:  # the user's __hash__ and __eq__ may raise anything
+            raise DecodeError(f"invalid value: {explain(error)}") from error
+        finally:
+            self._depth = 0
+            self._has_unknown = False
+            self._parts = self._guard = None
+        return value
+
+    def decode_attached(self, data: bytes, attachments: Sequence[bytes]) -> Any:
+        """Decode what `encode_attached` has encoded. Raises only `DecodeError`."""
+        outer, self._attachments = self._attachments, attachments
+        try:
+            return self.decode(data)
+        finally:
+            self._attachments = outer
+
+    def decode_call(self, data: bytes) -> tuple[list[Any], dict[str, Any]]:
+        """Decode the arguments that `encode_call` encoded."""
+        args, kwargs = checked(self.decode(data), list, dict)
+        if not all(type(key) is str for key in kwargs):
+            raise DecodeError("the names of keyword arguments must be strings")
+        return args, kwargs
+
+    def _decode_within(self, data: bytes, limited: bool) -> Any:
+        """Decode for code that runs while another value is being decoded, such as a `__post_init__`."""
+        outer = self._limited, self._depth, self._has_unknown, self._parts, self._guard
+        self._depth, self._has_unknown, self._parts, self._guard = 0, False, None, None
+        try:
+            return self.decode(data, limited=limited)
+        finally:
+            self._limited, self._depth, self._has_unknown, self._parts, self._guard = outer
+
+    def _decode_carefully(self, data: bytes) -> Any:
+        if len(data) > self.limit_bytes:
+            raise DecodeError(f"{len(data)} bytes are over the limit of {self.limit_bytes}")
+        self._depth = 0
+        self._parts = Parts(self._elements_limit if len(data) > self._uncounted_bytes else sys.maxsize)
+        return self._unpack_counting(data, self._parts)
+
+    def _unpack_counting(self, data: bytes, parts: Parts) -> Any:
+        if len(data) > UNCHECKED_BYTES:
+            check_complete(data)
+        longest = min(len(data), parts.limit)
+        return unpackb(
+            data,
+            ext_hook=self._hook,
+            list_hook=parts.members,
+            object_pairs_hook=self._dict,
+            strict_map_key=False,
+            timestamp=AS_DATETIME,
+            max_array_len=longest,
+            max_map_len=longest // 2,
+        )
+
+    def _unextend(self, code: int, data: bytes) -> object:
+        parts = self._parts
+        counting = parts is not None and parts.extension(code, len(data))
+        kept = self._decoded.get(code)
+        if kept is not None and not counting and (value := kept.get(data)) is not None:
+            return value
+        decoder = self._decoders.get(code)
+        if decoder is None:
+            return self._without_decoder(code, data)
+        depth = self._depth
+        if depth >= DEPTH_LIMIT:
+            raise DecodeError(f"nested more than {DEPTH_LIMIT} deep")
+        self._depth = depth + 1
+        if parts is not None and counting:
+            body = self._unpack_counting(data, parts)
+        else:
+            if len(data) > UNCHECKED_BYTES and self._limited:
+                check_complete(data)
+            keys = UNGUARDED if self._limited else _ANY_LENGTH
+            body = unpackb(
+                data, ext_hook=self._hook, strict_map_key=False, timestamp=AS_DATETIME, max_map_len=keys
+            )
+        if self._has_unknown and (unknown := _first_unknown(self._needed(code, body))):
+            value = unknown
+        elif code == _TUPLE and type(body) is list:
+            value = tuple(body)
+        else:
+            value = decoder(body)
+            if kept is not None and len(data) <= _KEPT_BODY_BYTES and not self._has_unknown:
+                if len(kept) >= KEPT_VALUES:
+                    kept.clear()
+                kept[data] = value
+        self._depth = depth
+        return value
+
+    def _without_decoder(self, code: int, data: bytes) -> object:
+        if code != _BIG_INT:
+            return self._unknown(f"unknown extension type {code}; the sender may have a newer version")
+        if len(data) > _SMALL_INT_BYTES and self._limited and self._parts is None:
+            raise ValueError("as a key, this int would need the guard")
+        return int.from_bytes(data, "big", signed=True)
+
+    # -- sets and dicts
+
+    def _guarding(self) -> HashGuard:
+        if self._guard is None:
+            self._guard = HashGuard(self._monotonic, long_keys=bool(self._attachments))
+        return self._guard
+
+    def _keys(self, keys: list[Any]) -> list[Any]:
+        if self._limited:
+            self._guarding().examine(keys)
+        return keys
+
+    def _dict(self, pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+        if self._parts is not None:
+            self._parts.entries(pairs)
+        for key, _ in pairs:
+            if type(key) is not str:  # the hashes of strings cannot be chosen
+                return self._guarding().build(pairs)
+        return dict(pairs)
+
+    # -- unknown types
+
+    def _unknown(self, problem: str) -> _Unknown:
+        self._has_unknown = True
+        return _Unknown(problem)
+
+    def _needed(self, code: int, body: Any) -> Any:
+        """A body without the fields that this node ignores."""
+        if type(body) is not list or code not in FIELD_COUNTS:
+            return body
+        if code == Code.MESSAGE:
+            name, fields = checked(body, str, dict)
+            message = self._message_type(name)
+            if message is None or message.names is None:
+                return None if message is None else fields
+            return [part for key, part in fields.items() if key in message.names]
+        return body[: FIELD_COUNTS[code]]
+
+    # -- exported types
+
+    def _message_type(self, name: str) -> _Message | None:
+        if name not in self._message_types:
+            kind: Any = self._messages.message_type(name)
+            names = None if kind is None else field_names_of(kind)
+            if names is None:
+                return None
+            is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
+            self._message_types[name] = _Message(kind, None if is_open else frozenset(names), is_model(kind))
+        return self._message_types[name]
+
+    def _message(self, body: Any) -> object:
+        if type(body) is list and len(body) == 2 and type(body[0]) is str and type(body[1]) is dict:
+            name, fields = body
+        else:
+            name, fields = checked(body, str, dict)
+        message = self._message_types.get(name) or self._message_type(name)
+        if message is None:
+            return self._unknown(f"no message type {name[:200]!r} {_ADVICE}")
+        if message.names is not None and not message.names.issuperset(fields):
+            fields = _known_fields(name, message, message.names, fields)
+        try:
+            if message.is_model:
+                return create_model(message.kind, fields, unset=body[2] if len(body) > 2 else [])
+            return message.kind(**fields)
+        except Exception as error:  # the user's __post_init__ may raise anything
+            raise DecodeError(f"cannot create {name!r} from the received fields: {explain(error)}") from error
+
+    def _registered(self, body: Any) -> object:
+        name, plain = checked(body, str, object)
+        kind = self._messages.message_type(name)
+        registered = None if kind is None else self._messages.registration(kind)
+        if registered is None:
+            return self._unknown(f"no registered type {name[:200]!r} {_ADVICE}")
+        try:
+            return registered.unpack(plain)
+        except Exception as error:  # the user's function may raise anything
+            raise DecodeError(f"cannot unpack {name!r}: {explain(error)}") from error
+
+    def _exception(self, body: Any) -> object:
+        """Decode an exception without calling its `__init__`. Returns a `RemoteError` if its type is not exported."""
+        name, args, attributes, *plain = checked(body, str, list, dict, str, str, str)
+        kind = self._messages.message_type(name)
+        if kind is None or not issubclass(kind, Exception) or not all(type(key) is str for key in attributes):
+            return RemoteError(*plain)
+        try:
+            error = kind.__new__(kind, *args)
+            error.args = tuple(args)
+            vars(error).update(attributes)
+        except Exception:  # noqa: BLE001 -- the user's __new__ may raise anything
+            return RemoteError(*plain)
+        error.__cause__ = RemoteError(*plain)
+        return error
+
+    def _class(self, body: Any) -> object:
+        (name,) = checked([body], str)
+        kind = self._messages.class_named(name)
+        return kind if kind is not None else self._unknown(f"no class {name[:200]!r} {_ADVICE}")
+
+    def _enum(self, body: Any) -> object:
+        name, member = checked(body, str, object)
+        kind = self._messages.message_type(name)
+        if kind is None or not issubclass(kind, Enum):
+            return self._unknown(f"no enum {name[:200]!r} {_ADVICE}")
+        if type(member) is str:
+            found = kind.__members__.get(member)
+            return found if found is not None else self._unknown(f"enum {name!r} lacks {member[:200]!r}")
+        if not issubclass(kind, Flag) or type(member) is not int or member.bit_length() > FLAG_LIMIT_BITS:
+            raise DecodeError(f"an invalid member of the enum {name!r}")
+        try:
+            flags = kind(member)
+        except ValueError:
+            flags = None
+        if not isinstance(flags, kind) or flags.value != member:  # a flag class may drop unknown bits
+            return self._unknown(f"{name!r} has no member with the value {member}")
+        return flags
+
+    def _attachment(self, number: object) -> bytes:
+        if type(number) is not int or not 0 <= number < len(self._attachments):
+            raise DecodeError("the value refers to an attachment that it does not have")
+        return self._attachments[number]
+
+
+def _members(body: Any) -> list[Any]:
+    if type(body) is not list:
+        raise DecodeError("the members of a tuple or a set must be in a list")
+    return body
+
+
+def _known_fields(name: str, message: _Message, names: frozenset[str], fields: Any) -> dict[str, Any]:
+    if not message.warned:
+        message.warned = True
+        unknown = (key[:100] for key in fields if type(key) is str and key not in names)
+        log.warning(
+            "dropped unknown fields of %s: %s. The sender has another version of the class. This is logged once.",
+            name,
+            list(islice(unknown, 10)),
+        )
+    return {key: part for key, part in fields.items() if key in names}
+
+
+def _first_unknown(value: Any) -> _Unknown | None:
+    """Searches lists and dicts. An extension that needs an `_Unknown` has become one itself."""
+    pending = [value]
+    for part in pending:
+        kind = type(part)
+        if kind is list:
+            pending += part
+        elif kind is dict:
+            pending += part
+            pending += part.values()
+        elif kind is _Unknown:
+            unknown: _Unknown = part
+            return unknown
+    return None

@@ -1,0 +1,97 @@
+"""Values whose decoding would block the event loop are refused before it does."""
+
+import struct
+import sys
+import tracemalloc
+from collections.abc import Callable
+from decimal import Decimal
+from itertools import product
+
+import msgpack
+import pytest
+
+from quorate.core import Code, DecodeError, Pid, TooLarge, unpack
+
+from .samples import Box, codec, extension, forged
+
+MODULUS = sys.hash_info.modulus
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        [[]] * 1000,
+        [([],) * 60] * 20,
+        [Box(1)] * 100,
+        [Pid("a@127.0.0.1:1", 1, 1)] * 100,
+        [Decimal("9" * 1000)] * 30,
+        dict.fromkeys(range(1000)),
+        1 << 8 * 40_000,
+    ],
+    ids=["empty lists", "lists in small tuples", "dataclasses", "pids", "decimals", "dict", "int"],
+)
+def test_parts_count_by_the_time_that_they_take(value: object) -> None:
+    few = codec(elements_limit=2000)
+    with pytest.raises(TooLarge, match="2,000 parts"):
+        few.encode(value)
+    with pytest.raises(DecodeError, match="2,000 parts"):
+        few.decode(few.encode(value, limited=False))
+
+
+@pytest.mark.parametrize("size", [40_000, 100_000])
+@pytest.mark.parametrize("where", ["top", "tuple", "raw"])
+def test_arrays_with_false_lengths_are_not_allocated(size: int, where: str) -> None:
+    data = (struct.pack(">BH", 0xDC, 30_000) * 100).ljust(size, b"\0")
+    if where == "tuple":
+        data = msgpack.packb(msgpack.ExtType(Code.TUPLE, data))
+    decode: Callable[[bytes], object] = unpack if where == "raw" else codec().decode
+    tracemalloc.start()
+    try:
+        with pytest.raises(DecodeError):
+            decode(data)
+        assert tracemalloc.get_traced_memory()[1] < 10 * size
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_few_long_keys_with_equal_hashes_are_refused() -> None:
+    keys = [(*[1000] * 200, number * MODULUS) for number in range(60)]
+    huge = MODULUS << 100_000  # comparing it with a Decimal takes quadratic time
+    for data in (
+        forged(Code.SET, keys),
+        codec().encode(dict.fromkeys(keys)),
+        codec().encode({0: 0, huge: 0}),
+    ):
+        with pytest.raises(DecodeError, match="same hash"):
+            codec().decode(data)
+
+
+def test_coordinates_are_not_refused_although_minus_one_and_minus_two_have_one_hash() -> None:
+    grid = set(product(range(-30, 30), repeat=2))
+    for value in (grid, dict.fromkeys(grid), list(grid)):
+        assert codec().decode(codec().encode(value)) == value
+
+
+def test_a_huge_attachment_is_not_hashed() -> None:
+    attachment = extension(Code.ATTACHMENT, 0)
+    for data in (forged(Code.SET, [attachment]), codec().encode({(attachment,): 1})):
+        with pytest.raises(DecodeError, match="too long"):
+            codec().decode_attached(data, [bytes(40_000_000)])
+
+
+@pytest.mark.parametrize(
+    ("code", "body"),
+    [
+        (Code.DECIMAL, ["1e999999999"]),
+        (Code.DECIMAL, ["1e-999999999"]),
+        (Code.DECIMAL, ["9" * 1001]),
+        (Code.DECIMAL, ["one"]),
+        (Code.ENUM, ["Mode", 2**300]),
+        (Code.DATETIME, "2024-01-01T00:00:00." + "0" * 100),
+        (Code.TIMEDELTA, [2**63, 0, 0]),
+        (Code.UUID, [b"short"]),
+    ],
+)
+def test_numbers_and_times_out_of_bounds_are_refused(code: int, body: object) -> None:
+    with pytest.raises(DecodeError):
+        codec().decode(forged(code, body))
