@@ -75,7 +75,7 @@ def is_model(kind: type) -> bool:
 
 def field_names_of(kind: Any) -> tuple[str, ...] | None:
     """The fields of a dataclass, a named tuple, a struct or a model. None for other classes."""
-    if dataclasses.is_dataclass(kind):
+    if hasattr(kind, "__dataclass_fields__"):
         return field_names(kind)
     if is_model(kind):
         return tuple(kind.model_fields)

@@ -157,7 +157,7 @@ class Decoder:
     def _decode_carefully(self, data: bytes) -> Any:
         if len(data) > self.limit_bytes:
             raise DecodeError(f"{len(data)} bytes are over the limit of {self.limit_bytes}")
-        self._depth = 0
+        self._depth, self._guard = 0, None
         self._parts = Parts(self._elements_limit if len(data) > self._uncounted_bytes else sys.maxsize)
         return self._unpack_counting(data, self._parts)
 
@@ -178,9 +178,10 @@ class Decoder:
 
     def _unextend(self, code: int, data: bytes) -> object:
         parts = self._parts
-        counting = parts is not None and parts.extension(code, len(data))
         kept = self._decoded.get(code)
-        if kept is not None and not counting and (value := kept.get(data)) is not None:
+        if parts is not None:
+            parts.extension(code, len(data))
+        elif kept is not None and (value := kept.get(data)) is not None:
             return value
         decoder = self._decoders.get(code)
         if decoder is None:
@@ -189,7 +190,7 @@ class Decoder:
         if depth >= DEPTH_LIMIT:
             raise DecodeError(f"nested more than {DEPTH_LIMIT} deep")
         self._depth = depth + 1
-        if parts is not None and counting:
+        if parts is not None:
             body = self._unpack_counting(data, parts)
         else:
             if len(data) > UNCHECKED_BYTES and self._limited:

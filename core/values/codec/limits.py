@@ -19,7 +19,7 @@ ELEMENTS_LIMIT = 256 * 1024  # parts of one value, at all depths
 NESTED_LIMIT_BYTES = 4 * SIZE_LIMIT_BYTES  # of one value: sum of the sizes of its tuples, sets and messages
 FLAG_LIMIT_BITS = 256  # of a combination of flags
 _PARTS_PER_BYTE = 4  # that a value can have at most, roughly
-_TINY_BYTES = 8  # the members of such a tuple are not counted, to save time
+_LARGE_DICT = 1000  # entries
 _NUMBER_BYTES = 16  # of a big int or a Decimal, that count as one part
 _EXTENSION_PARTS = 20
 _TUPLE, _BIG_INT, _DECIMAL = int(Code.TUPLE), int(Code.BIG_INT), int(Code.DECIMAL)
@@ -33,8 +33,8 @@ def uncounted_bytes(limit_bytes: int, elements_limit: int) -> int:
 class Parts:
     """Counts the parts of one value, and raises `DecodeError` when there are more than `limit`.
 
-    A member of a list is one part, and an entry of a dict is two. A tuple or a big int adds four, and any other
-    extension twenty, since decoding it takes as long.
+    The numbers follow the time that decoding takes. A member of a list or a tuple is one part, and each of these has
+    at least three. An entry of a dict is two, or four in a large dict. A dataclass, a set or a pid adds twenty.
     """
 
     __slots__ = ("_left", "_nested_bytes", "limit")
@@ -50,14 +50,14 @@ class Parts:
         return members
 
     def entries(self, pairs: list[tuple[Any, Any]]) -> None:
-        self._left -= 2 * len(pairs) + 4
+        self._left -= 4 + len(pairs) * (4 if len(pairs) > _LARGE_DICT else 2)
         if self._left < 0:
             raise self._too_many()
 
-    def extension(self, code: int, size_bytes: int) -> bool:
-        """Count an extension. Returns whether the parts of its body have to be counted too."""
+    def extension(self, code: int, size_bytes: int) -> None:
+        """Count an extension, without the parts of its body."""
         if code == _TUPLE:
-            self._left -= 4
+            self._left -= 1
         elif code == _BIG_INT:
             self._left -= 4 + size_bytes // _NUMBER_BYTES
         elif code == _DECIMAL:
@@ -66,14 +66,11 @@ class Parts:
             self._left -= _EXTENSION_PARTS
         if self._left < 0:
             raise self._too_many()
-        if size_bytes <= _TINY_BYTES:
-            return False
         self._nested_bytes += size_bytes  # msgpack holds a copy of each nested extension
         if self._nested_bytes > NESTED_LIMIT_BYTES:
             raise DecodeError(
                 f"more than {NESTED_LIMIT_BYTES:,} bytes of nested tuples, sets and dataclasses in total"
             )
-        return code != _BIG_INT
 
     def check(self, data: bytes) -> None:
         """Count the parts of an encoded value without decoding its extensions."""
@@ -91,7 +88,8 @@ class Parts:
             raise self._too_many() from error
 
     def _check_extension(self, code: int, data: bytes) -> None:
-        if self.extension(code, len(data)):
+        self.extension(code, len(data))
+        if code != _BIG_INT:
             self.check(data)
 
     def _too_many(self) -> DecodeError:

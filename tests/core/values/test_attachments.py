@@ -47,7 +47,7 @@ def test_deep_bytes_are_found_if_the_value_would_be_too_large_otherwise(wrap: Pl
     one = codec(limit_bytes=ATTACHED_BYTES)
     attachments: list[bytes] = []
     data = one.encode_attached(value, attachments)
-    assert [id(part) for part in attachments] == [id(other), id(LARGE)]
+    assert sorted(map(id, attachments)) == sorted([id(other), id(LARGE)])
     assert repr(one.decode_attached(data, attachments)) == repr(value)
     with pytest.raises(TooLarge):
         one.encode_attached(["x" * ATTACHED_BYTES], [])

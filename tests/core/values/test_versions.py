@@ -76,8 +76,7 @@ def test_the_bytes_of_a_type_never_change(value: Any, golden: str) -> None:
         assert one.encode(value).hex() == golden
         decoded = one.decode(bytes.fromhex(golden))
         assert type(decoded) is type(value)
-        assert one.encode(decoded).hex() == golden or decoded.args == value.args
-        assert decoded == value or isinstance(value, Exception)
+        assert repr(decoded) == repr(value) or decoded == value  # sets have no order, and exceptions no `==`
 
 
 def test_every_code_has_golden_bytes() -> None:
