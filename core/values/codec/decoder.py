@@ -263,7 +263,7 @@ class Decoder:
         if name not in self._message_types:
             kind: Any = self._messages.message_type(name)
             names = None if kind is None else field_names_of(kind)
-            if names is None:
+            if kind is None or names is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
             self._message_types[name] = _Message(kind, None if is_open else frozenset(names), is_model(kind))

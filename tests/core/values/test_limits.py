@@ -43,7 +43,7 @@ def test_parts_count_by_the_time_that_they_take(value: object) -> None:
 def test_arrays_with_false_lengths_are_not_allocated(size: int, where: str) -> None:
     data = (struct.pack(">BH", 0xDC, 30_000) * 100).ljust(size, b"\0")
     if where == "tuple":
-        data = msgpack.packb(msgpack.ExtType(Code.TUPLE, data))
+        data = codec().encode(msgpack.ExtType(Code.TUPLE, data), limited=False)
     decode: Callable[[bytes], object] = unpack if where == "raw" else codec().decode
     tracemalloc.start()
     try:
