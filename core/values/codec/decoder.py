@@ -164,7 +164,6 @@ class Decoder:
     def _unpack_counting(self, data: bytes, parts: Parts) -> Any:
         if len(data) > UNCHECKED_BYTES:
             check_complete(data)
-        longest = min(len(data), parts.limit)
         return unpackb(
             data,
             ext_hook=self._hook,
@@ -172,8 +171,8 @@ class Decoder:
             object_pairs_hook=self._dict,
             strict_map_key=False,
             timestamp=AS_DATETIME,
-            max_array_len=longest,
-            max_map_len=longest // 2,
+            max_array_len=min(len(data), parts.limit),
+            max_map_len=min(len(data), parts.entries_limit),
         )
 
     def _unextend(self, code: int, data: bytes) -> object:

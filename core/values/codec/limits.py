@@ -37,10 +37,11 @@ class Parts:
     at least three. An entry of a dict is two, or four in a large dict. A dataclass, a set or a pid adds twenty.
     """
 
-    __slots__ = ("_left", "_nested_bytes", "limit")
+    __slots__ = ("_left", "_nested_bytes", "entries_limit", "limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = self._left = limit
+        self.entries_limit = max(_LARGE_DICT, limit // 4)  # so that msgpack does not even read a larger dict
         self._nested_bytes = 0
 
     def members(self, members: list[Any]) -> list[Any]:
@@ -82,7 +83,7 @@ class Parts:
                 object_pairs_hook=self.entries,
                 strict_map_key=False,
                 max_array_len=self.limit,
-                max_map_len=self.limit // 2,
+                max_map_len=self.entries_limit,
             )
         except ValueError as error:  # a single list or dict is over the limit
             raise self._too_many() from error
