@@ -62,7 +62,7 @@ async def last(self: quorate.Process, done: "asyncio.Future[None]") -> None:
 
 
 def bench_node() -> quorate.Node:
-    return quorate.Node("bench@127.0.0.1:19398", cookie="benchmark")
+    return quorate.Node("bench@127.0.0.1:19398", cookie="only-for-this-benchmark")
 
 
 async def quorate_figures() -> dict[str, float]:

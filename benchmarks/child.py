@@ -83,7 +83,7 @@ async def main(name: str, voters: str, data_dir: str, preset: str, store: str) -
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     listed = voters.split(",") if voters else ()
     async with quorate.Node(
-        name, cookie="benchmark", voters=listed, data_dir=data_dir, preset=preset, store=store
+        name, cookie="only-for-this-benchmark", voters=listed, data_dir=data_dir, preset=preset, store=store
     ) as node:
         bench = Bench(node)
         print(json.dumps({"ready": name}), flush=True)

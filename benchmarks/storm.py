@@ -153,7 +153,12 @@ async def _all(one: Any, numbers: range, at_once: int = STARTS) -> int:
 async def child(name: str, voters: str, folder: str, preset: str) -> None:
     """Run a node. It reads requests as JSON lines, and replies in order."""
     node = quorate.Node(
-        name, cookie="storm", voters=voters.split(","), data_dir=folder, exports=[Cell], preset=preset
+        name,
+        cookie="only-for-this-benchmark",
+        voters=voters.split(","),
+        data_dir=folder,
+        exports=[Cell],
+        preset=preset,
     )
     async with node:
         bench = Bench(node)

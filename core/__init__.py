@@ -5,6 +5,7 @@ This module exports everything in `core/` that other folders use. `quorate.core`
 
 from .admin.client import AdminClient
 from .authentication.cookie import read_cookie, resolve_cookie
+from .authentication.tls import TLS
 from .behaviours.event_handler import EventHandler
 from .behaviours.event_refs import Events, HandlerRef
 from .behaviours.gen_event import GenEvent
@@ -50,6 +51,7 @@ from .errors import (
     RemoteError,
     ResultLost,
     SupervisorError,
+    TLSMismatch,
     TooLarge,
     TooManyChildren,
     VersionMismatch,
@@ -126,6 +128,7 @@ __all__ = [
     "SLICE_S",
     "STATE_TIMEOUT",
     "SYNC_LIMIT_S",
+    "TLS",
     "URGENT",
     "Address",
     "AdminClient",
@@ -243,6 +246,7 @@ __all__ = [
     "Supervisor",
     "SupervisorError",
     "Sys",
+    "TLSMismatch",
     "Task",
     "Tasks",
     "Timer",

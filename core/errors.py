@@ -2,7 +2,7 @@
 
 QuorateError
 ├── ConfigError             an argument, a file or a setting is wrong: correct it and start again
-│   ├── CookieError         the cookie is missing, unsafe or empty
+│   ├── CookieError         the cookie is missing, unsafe or too short
 │   └── DataDirError        the data directory cannot be used by this node
 ├── EncodeError             a value cannot be sent or stored; names the offending part
 ├── TooLarge                a value or frame is over its limit: make it smaller
@@ -31,6 +31,7 @@ QuorateError
 ├── LocalNameTaken          another process of this node has that name
 ├── LinkError               a connection to a peer could not be made
 │   ├── CookieMismatch      the peer has a different cookie
+│   ├── TLSMismatch         only one side uses TLS, or a certificate was refused
 │   ├── VersionMismatch     the peer supports none of this node's protocol versions
 │   ├── NameInUse           a live node with that name is already connected
 │   ├── OtherCluster        the peer belongs to another cluster
@@ -54,7 +55,7 @@ class ConfigError(QuorateError):
 
 
 class CookieError(ConfigError):
-    """The cookie is missing, unsafe or empty."""
+    """The cookie is missing, unsafe or too short."""
 
 
 class DataDirError(ConfigError):
@@ -221,6 +222,10 @@ class LinkForbidden(LinkError):
 
 class CookieMismatch(LinkError):
     """The peer has a different cookie."""
+
+
+class TLSMismatch(LinkError):
+    """Only one side uses TLS, or a certificate was refused."""
 
 
 class VersionMismatch(LinkError):

@@ -67,7 +67,7 @@ async def main(letter: str, port: int) -> None:
     nodes = {each: f"{each}@127.0.0.1:{port + number}" for number, each in enumerate("abc")}
     async with quorate.Node(
         nodes[letter],
-        cookie="only-an-example",
+        cookie="only-for-an-example",
         voters=list(nodes.values()),
         data_dir=f"bots-data/{letter}",
         exports=[quorate.factory(Bot, port + 100)],

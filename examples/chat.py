@@ -203,7 +203,9 @@ def chat(letter: str, base_port: int) -> quorate.Node:
     """Return node a or b. Its users connect to its own port + 100."""
     home, port = f"a@127.0.0.1:{base_port}", base_port + "ab".index(letter)
     node = f"{letter}@127.0.0.1:{port}"
-    return quorate.Node(node, cookie="only-an-example", seeds=[home], applications=[Chat(home, port + 100)])
+    return quorate.Node(
+        node, cookie="only-for-an-example", seeds=[home], applications=[Chat(home, port + 100)]
+    )
 
 
 async def serve(letter: str, base_port: int) -> None:

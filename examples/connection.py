@@ -165,7 +165,7 @@ class Sums:
 
 async def main(base_port: int) -> None:
     sums = Sums(base_port + 1)
-    async with quorate.Node(f"asking@127.0.0.1:{base_port}", cookie="only-an-example") as node:
+    async with quorate.Node(f"asking@127.0.0.1:{base_port}", cookie="only-for-an-example") as node:
         connection = (await node.start(Connection, "127.0.0.1", sums.port)).within(None)
         answer, _ = await asyncio.gather(connection.call(Connection.ask, "1 + 2"), sums.start(after_s=0.5))
         print("1 + 2 =", answer, flush=True)

@@ -72,7 +72,7 @@ def application(letter: str, port: int) -> FastAPI:
     opened = lifespan(
         lambda: quorate.Node(
             nodes[letter],
-            cookie="only-an-example",
+            cookie="only-for-an-example",
             voters=list(nodes.values()),
             data_dir=f"document-data/{letter}",
             exports=[Document],

@@ -58,7 +58,7 @@ async def main(letter: str, base_port: int) -> None:
     nodes = {each: f"{each}@127.0.0.1:{base_port + number}" for number, each in enumerate("abc")}
     async with quorate.Node(
         nodes[letter],
-        cookie="only-an-example",
+        cookie="only-for-an-example",
         voters=list(nodes.values()),
         data_dir=Path("ledger-data") / letter,
         exports=[Ledger, Entry],

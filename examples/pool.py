@@ -130,7 +130,7 @@ class Fetcher(quorate.Application):
 async def main(port: int) -> None:
     logging.basicConfig(format="%(message)s")
     logging.getLogger("quorate.process").disabled = True  # no tracebacks: the supervisor's lines are enough
-    name, cookie = f"pool@127.0.0.1:{port}", "only-an-example"
+    name, cookie = f"pool@127.0.0.1:{port}", "only-for-an-example"
     async with quorate.Node(name, cookie=cookie, applications=[Fetcher()]) as node:
         pool = node.whereis("pool")
         if pool is not None:

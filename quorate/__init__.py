@@ -1,6 +1,6 @@
 """Quorate: Erlang-style processes, a Raft-backed name registry and fenced singletons for asyncio.
 
-    async with quorate.Node("a@127.0.0.1:9101", cookie="only-an-example") as node:
+    async with quorate.Node("a@127.0.0.1:9101", cookie="only-for-an-example") as node:
         ref = await node.start(Counter, start=3)
         print(await ref.call(Counter.incr, by=2))
 
@@ -26,6 +26,7 @@ from quorate.consensus import (
 from quorate.core import (
     EVENT_TIMEOUT,
     STATE_TIMEOUT,
+    TLS,
     Application,
     ApplicationFailed,
     Busy,
@@ -99,6 +100,7 @@ from quorate.core import (
     Sys,
     Task,
     Tasks,
+    TLSMismatch,
     TooLarge,
     TooManyChildren,
     TraceEvent,
@@ -155,6 +157,7 @@ __version__ = "0.1.0"
 __all__ = [
     "EVENT_TIMEOUT",
     "STATE_TIMEOUT",
+    "TLS",
     "Application",
     "ApplicationFailed",
     "Busy",
@@ -268,6 +271,7 @@ __all__ = [
     "SyncClient",
     "SyncRef",
     "Sys",
+    "TLSMismatch",
     "Table",
     "Task",
     "Tasks",

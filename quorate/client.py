@@ -18,6 +18,8 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, resolve_cookie
+from quorate.core.authentication.cookie import Cookie
+from quorate.core.authentication.tls import TLSArgument, resolve_tls
 from quorate.registry import Name, Singleton
 
 from .loop import loop_factory
@@ -205,7 +207,8 @@ class Connection:
 def connect(
     cluster: Sequence[str],
     *,
-    cookie: str | bytes | None = None,
+    cookie: Cookie | None = None,
+    tls: TLSArgument = None,
     exports: Sequence[Any] = (),
     preset: Preset | str = Preset.LAN,
     ready_s: float = 30.0,
@@ -215,10 +218,11 @@ def connect(
 
     `cluster` names some of its nodes. Without a `cookie`, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
     `~/.quorate.cookie`. `exports` are the types of messages and results. `preset` is that of the cluster. For
-    `tune_gc`, see `Node`.
+    `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
+    are used, if they are set. The certificate must name `client-*@127.0.0.1`, as that of `quorate certs make client` does.
 
     `async with` gives a `Node`, and `with` a `SyncClient`. The node runs no singletons, and needs no port that others can
-    reach. Entering raises `NoQuorum` after `ready_s` seconds, `CookieMismatch` and `ConfigError`.
+    reach. Entering raises `NoQuorum` after `ready_s` seconds, `CookieMismatch`, `TLSMismatch` and `ConfigError`.
     """
     if not cluster or isinstance(cluster, str):
         raise ConfigError(f"cluster must be a list with the names of some nodes, not {cluster!r}")
@@ -229,6 +233,7 @@ def connect(
         lambda: ClientNode(
             name,
             cookie=secret,
+            tls=tls or resolve_tls(env=os.environ),
             cluster=cluster,
             exports=exports,
             preset=preset,

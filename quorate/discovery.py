@@ -14,13 +14,14 @@ from quorate.core import (
     SharedFile,
     Static,
 )
+from quorate.core.authentication.cookie import Cookie, keys_of
 
 __all__ = ["Discovery", "Dns", "DnsService", "Kubernetes", "Multicast", "SharedFile", "Static", "parse"]
 
 FORMS = "file:PATH, dns:HOST:PORT, srv:NAME, kubernetes:SELECTOR:PORT or multicast"
 
 
-def parse(text: str, *, name: str, cookie: str | bytes) -> Discovery:
+def parse(text: str, *, name: str, cookie: Cookie) -> Discovery:
     """Create a discovery from one of `FORMS`, for the node `name`. Raises `ConfigError`."""
     kind, _, rest = text.partition(":")
     match kind:
@@ -36,5 +37,5 @@ def parse(text: str, *, name: str, cookie: str | bytes) -> Discovery:
             if selector and port.isdecimal():
                 return Kubernetes(selector, int(port))
         case "multicast" if not rest:
-            return Multicast(name, cookie)
+            return Multicast(name, keys_of(cookie).each)
     raise ConfigError(f"{text!r} is not a known discovery: use {FORMS}")

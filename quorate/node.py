@@ -1,6 +1,6 @@
 """The node that programs use, with processes, links, the store, names and singletons.
 
-    async with quorate.Node("a@127.0.0.1:9101", cookie="only-an-example") as node:
+    async with quorate.Node("a@127.0.0.1:9101", cookie="only-for-an-example") as node:
         ref = await node.start(Counter)
         claim = await node.registry.register("billing/counter", ref)
 
@@ -52,6 +52,8 @@ from quorate.core import (
     Timer,
     timeout,
 )
+from quorate.core.authentication.cookie import Cookie, keys_of
+from quorate.core.authentication.tls import TLSArgument, checked_tls
 from quorate.core.runtime.collector import COLLECTOR, COLLECTOR_S
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
@@ -81,9 +83,9 @@ from .cluster_store import (
     store_setup,
     warn_of_peer,
 )
-from .members import Member, Members, checked_labels, warn_of_loopback
+from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
 from .operations import Operations
-from .outage import Outage, cookie_refused, until_available, what_is_missing
+from .outage import Outage, credentials_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
@@ -113,7 +115,8 @@ class Node(ProcessNode):
 
     * `name`: `app@host:port`, the node's name in the cluster and the address where it listens. Without a port, a node that
       has no data directory listens on any free one, and `Node.name` has it when the node is open.
-    * `cookie`: the secret that all nodes of the cluster share.
+    * `cookie`: the secret that all nodes of the cluster share, at least 16 characters. A list of two while it is rotated.
+    * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
       with a data directory, and replaces one that is lost for good.
@@ -162,7 +165,8 @@ class Node(ProcessNode):
         self,
         name: str,
         *,
-        cookie: str | bytes,
+        cookie: Cookie,
+        tls: TLSArgument = None,
         voters: Sequence[str] | int = (),
         cluster: Sequence[str] = (),
         data_dir: str | Path | None = None,
@@ -189,8 +193,8 @@ class Node(ProcessNode):
         tune_gc: bool = True,
         runtime: Runtime | None = None,
     ) -> None:
-        if not isinstance(cookie, str | bytes):
-            raise ConfigError(f"the cookie must be a str or bytes, the same on all nodes, not {cookie!r}")
+        self._cookie = keys_of(cookie)
+        self._tls = checked_tls(tls)
         if not isinstance(data_dir, str | Path | None):
             raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
         if isinstance(exports, type):
@@ -215,18 +219,20 @@ class Node(ProcessNode):
         except ValueError:
             raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
         if watchdog:
-            require_watchable(self._setup, runtime)
+            require_watchable(self._setup, runtime, self._tls)
         self._watched = watchdog
         self._watchdog: WatchdogKeeper | None = None
         self._own_disk: RealDisk | None = None
         self._tune_gc = tune_gc and runtime is None
+        self._in_clear = self._tls is None and runtime is None  # a simulated network has no eavesdroppers
         self._gc_tuned = False
         self._garbage_timer: Timer | None = None
         if runtime is None:
             runtime = real_runtime(data_dir)
             self._own_disk = runtime.disk if isinstance(runtime.disk, RealDisk) else None
         super().__init__(name, runtime=runtime, creation=1, config=processes)
-        self._cookie = cookie.encode() if isinstance(cookie, str) else cookie
+        if self._tls is not None:
+            self._tls.use_for(name)
         self._seeds = listed_nodes("seeds", seeds)
         self._discovery = discovery
         self._timing = timing or times.timing
@@ -350,9 +356,9 @@ class Node(ProcessNode):
     async def ready(self, *, timeout_s: float = 60.0) -> None:
         """Wait until names and singletons are available: a majority of the voters responds, and the session is open.
 
-        Raises `NoQuorum` after `timeout_s` seconds; its message says what is missing. Raises `CookieMismatch` as soon as all
-        other nodes in `voters` and `cluster` have refused the cookie. If the node fails meanwhile, raises the error that
-        `failed` returns.
+        Raises `NoQuorum` after `timeout_s` seconds; its message says what is missing. Raises `CookieMismatch` or
+        `TLSMismatch` as soon as that is the problem with all other nodes in `voters` and `cluster`. If the node fails
+        meanwhile, raises the error that `failed` returns.
         """
         try:
             async with timeout(self.runtime.clock, timeout_s):
@@ -365,7 +371,7 @@ class Node(ProcessNode):
     def _why_never_ready(self) -> Exception | None:
         problems = {} if self._layer is None else self._layer.problems()
         others = [name for name in self._setup.contacts if name != self.name]
-        return self._failed or cookie_refused(others, problems)
+        return self._failed or credentials_refused(others, problems)
 
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
@@ -459,6 +465,7 @@ class Node(ProcessNode):
             name=self.name,
             creation=self.creation,
             cookie=self._cookie,
+            tls=self._tls,
             listener=self,
             seeds=self._seeds,
             # Nodes that share an etcd find each other there.
@@ -471,6 +478,8 @@ class Node(ProcessNode):
         self.attach(self._layer)
         await super().open()
         self._topology.here = replace(self._topology.here, name=self.name)  # with the port
+        if self._in_clear:
+            warn_of_clear_text(self.name, self._link_config.listen_host)
         self._store = await open_store(
             self, self._layer, self._data_dir, self._setup, self._timing, self._snapshot_after_bytes
         )
@@ -478,7 +487,7 @@ class Node(ProcessNode):
         self._topology.start(self._layer, Members(self._store, self.kernel.codec), replicas)
         self._store.subscribe_failure(self._has_failed)
         if self._watched and isinstance(self._store, StoreClient):
-            self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, runtime.clock)
+            self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, self._tls, runtime.clock)
         if self._weight:
             warn_of_loopback(self.name, self._setup.contacts)
         # The links log their problems themselves.

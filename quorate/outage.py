@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
 from quorate.consensus import MemberStore, RaftStore, Session, Store
-from quorate.core import Clock, CookieMismatch, LinkError, Timer, timeout
+from quorate.core import Clock, CookieMismatch, LinkError, Timer, TLSMismatch, timeout
 
 log = logging.getLogger("quorate.node")
 
@@ -71,10 +71,10 @@ def _advice(store: Store) -> str:
     return MAJORITY_LOST
 
 
-def cookie_refused(contacts: Sequence[str], problems: Mapping[str, LinkError]) -> CookieMismatch | None:
-    """Return the error if all nodes through which a node finds its cluster have another cookie. Waiting does not help."""
+def credentials_refused(contacts: Sequence[str], problems: Mapping[str, LinkError]) -> LinkError | None:
+    """Return the error if all nodes through which a node finds its cluster have another cookie, or TLS fails. Waiting does not help."""
     found = [problems.get(name.partition("@")[2]) for name in contacts]
-    refused = [problem for problem in found if isinstance(problem, CookieMismatch)]
+    refused = [problem for problem in found if isinstance(problem, CookieMismatch | TLSMismatch)]
     return refused[0] if refused and len(refused) == len(found) else None
 
 

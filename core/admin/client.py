@@ -9,15 +9,17 @@ Between nodes, use calls to processes instead.
 """
 
 import asyncio
-import ssl
 from types import TracebackType
 from typing import Self
 
+from quorate.core.authentication.cookie import Cookie, keys_of
+from quorate.core.authentication.explanations import connect_error
 from quorate.core.authentication.handshake import Role
+from quorate.core.authentication.tls import TLSArgument, checked_tls
 from quorate.core.errors import CallTimeout, DecodeError, HandshakeFailed, LinkError, RemoteError, TooLarge
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.connection import Connection
-from quorate.core.links.dialer import Abandoned, LaneDial, connect_error
+from quorate.core.links.dialer import Abandoned, LaneDial
 from quorate.core.links.endpoint import Endpoint
 from quorate.core.runtime.ports import Runtime
 from quorate.core.runtime.timers import timeout
@@ -35,17 +37,17 @@ class AdminClient:
     """One connection to the node at `address` (`app@host:port` or `host:port`). Use it as a context manager.
 
     `timeout_s` is the timeout for connecting, and the default for each request. Raises `ConfigError` for an invalid
-    address.
+    address. With `tls`, any certificate of the cluster's CA will do, because a client claims no name.
     """
 
     def __init__(
         self,
         runtime: Runtime,
         address: str,
-        cookie: bytes,
+        cookie: Cookie,
         *,
         timeout_s: float = 5.0,
-        client_ssl: ssl.SSLContext | None = None,
+        tls: TLSArgument = None,
     ) -> None:
         self._runtime = runtime
         self._address, self._expected = parse_seed(address)
@@ -54,9 +56,9 @@ class AdminClient:
             runtime=runtime,
             name=_NAME,
             creation=0,
-            cookie=cookie,
+            cookie=keys_of(cookie),
             config=LinkConfig(handshake_s=timeout_s),
-            client_ssl=client_ssl,
+            tls=checked_tls(tls),
         )
         self._connection: Connection | None = None
         self._limit_bytes = 0
@@ -77,8 +79,8 @@ class AdminClient:
     async def connect(self) -> None:
         """Connect, and set `node` to the name of the node.
 
-        Raises `LinkError` (nothing listens there), `CookieMismatch`, `VersionMismatch`, or `HandshakeFailed` (no
-        answer in time, or another node answers).
+        Raises `LinkError` (nothing listens there), `CookieMismatch`, `TLSMismatch`, `VersionMismatch`, or
+        `HandshakeFailed` (no answer in time, or another node answers).
         """
         dial = LaneDial(self._endpoint, self._address, Lane.CONTROL, Role.CLIENT)
         try:

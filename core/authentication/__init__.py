@@ -1,1 +1,1 @@
-"""Authentication of peers and command-line clients: the cookie and the handshake."""
+"""Authentication of peers and command-line clients: the cookie, the handshake and TLS."""

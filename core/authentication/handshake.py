@@ -3,8 +3,8 @@
     dialer                                        acceptor
     HELLO  magic, versions, role, lane, nonce  ─▶
                                                ◀─  HELLO  (the same, with its own nonce)
-    PROOF  HMAC(cookie, "dialer", hellos)      ─▶  checks it
-    checks it                                  ◀─  0 | PROOF  HMAC(cookie, "acceptor", hellos)
+    PROOF  HMAC(key, "dialer", hellos), twice  ─▶  chooses a key that both have
+    checks it                                  ◀─  0 | PROOF  HMAC(key, "acceptor", hellos, proof)
                                                ◀─  IDENT  length, msgpack, MAC
     IDENT  length, msgpack, MAC                ─▶  decides
                                                ◀─  0, and frames follow; or a refusal
@@ -15,8 +15,11 @@ reflected proof fails because of its label, and an attacker cannot force an olde
 hellos too, so it belongs to this handshake and to the peer that gave the proof. A refusal is one byte. The first ten
 bytes of HELLO have the same layout in all versions, so that any two versions can report that they do not match.
 
-The frames that follow are neither encrypted nor authenticated. Run nodes over an encrypted network if
-attackers can read or alter the traffic.
+The dialer's proof has 128 bits for each of its two keys (`cookie.py`), or the same bits twice if it has one. Whoever
+gets a proof can test guesses of the cookie, and one side has to be first. It is the dialer, so that strangers get
+nothing by connecting. Under TLS, the handshake begins only after the peer's certificate is verified.
+
+Without TLS, the frames that follow are neither encrypted nor authenticated.
 
 `Identified` is returned only after both the proof and the MAC of IDENT have been verified.
 """
@@ -31,17 +34,20 @@ from enum import Enum, IntEnum
 from quorate.core.errors import DecodeError
 from quorate.core.values.frames import Lane
 
+from .cookie import Cookie, keys_of
 from .ident import IDENT_LIMIT_BYTES, Ident
 
 MAGIC = b"QUORUM"
-VERSION_MIN = 1
-VERSION_MAX = 1
+VERSION_MIN = 2
+VERSION_MAX = 2
 NONCE_BYTES = 32
 PROOF_BYTES = 32
 _HELLO = struct.Struct(f">{len(MAGIC)}sHHBB{NONCE_BYTES}s")
 HELLO_BYTES = _HELLO.size
 _LENGTH = struct.Struct(">I")
 _PROCEED = 0
+_HALF = PROOF_BYTES // 2
+_TLS_RECORDS = (b"\x15\x03", b"\x16\x03")  # how an alert and a handshake of TLS begin
 
 
 class Role(IntEnum):
@@ -61,6 +67,7 @@ class Refusal(IntEnum):
     UNWANTED = 5  # the acceptor has called `disconnect` for the dialer
     OTHER_CLUSTER = 6
     TOPOLOGY = 7
+    MISNAMED = 8  # the dialer's certificate does not name the node that it claims to be
 
 
 class Failure(Enum):
@@ -68,6 +75,7 @@ class Failure(Enum):
 
     GARBAGE = "garbage"  # the peer is not a quorate node, or violates the protocol
     VERSION = "version"
+    TLS = "tls"  # the peer uses TLS, and this side does not
     WRONG_COOKIE = "wrong_cookie"
     REFLECTED = "reflected"  # this node received its own HELLO
     TOO_LARGE = "too_large"  # IDENT over its limit
@@ -137,16 +145,15 @@ Event = Identified | Opened | Failed
 class Handshake:
     """The common part of `DialerHandshake` and `AcceptorHandshake`."""
 
-    def __init__(self, *, cookie: bytes, deadline: float) -> None:
-        if not cookie:
-            raise ValueError("the cookie is empty")
+    def __init__(self, *, cookie: Cookie, deadline: float) -> None:
         self.state = State.HELLO
         self.deadline = deadline
         self.peer_hello: Hello | None = None
         self.ident: Ident | None = None  # the peer's
         self.version = 0
-        self._cookie = cookie
-        self._hellos = b""
+        self._keys = keys_of(cookie).each
+        self._key = b""  # the one that both sides have
+        self._transcript = b""  # both hellos, and then the dialer's proof
         self._in = bytearray()
         self._out = bytearray()
         self._events: list[Event] = []
@@ -205,6 +212,10 @@ class Handshake:
                 return False
 
     def _step_hello(self) -> bool:
+        if self._in.startswith(_TLS_RECORDS):
+            self._out += MAGIC  # makes the peer's TLS fail with an error that it can explain
+            self._fail(Failure.TLS, "the peer uses TLS, and this side does not")
+            return False
         if self._in[: len(MAGIC)] != MAGIC[: len(self._in)]:
             self._fail(Failure.GARBAGE, "the peer is not a quorate node: it sent other bytes than expected")
             return False
@@ -239,7 +250,9 @@ class Handshake:
             return False
         self._take(_LENGTH.size)
         body = self._take(size)
-        if not hmac.compare_digest(self._take(PROOF_BYTES), self._mac(self._peer_label() + " ident", body)):
+        if not hmac.compare_digest(
+            self._take(PROOF_BYTES), self._mac(self._key, self._peer_label() + " ident", body)
+        ):
             self._fail(Failure.GARBAGE, "the peer's identity message was altered in transit")
             return False
         try:
@@ -251,11 +264,20 @@ class Handshake:
         self._events.append(Identified(self.ident))
         return True
 
-    def _mac(self, label: str, body: bytes = b"") -> bytes:
-        """Return the HMAC of the label, both hellos and `body`. Only `body` varies in length for a given label."""
+    def _mac(self, key: bytes, label: str, body: bytes = b"") -> bytes:
+        """Return the HMAC of the label, the transcript and `body`. Only `body` varies in length for a given label."""
         return hmac.digest(
-            self._cookie, b"quorate 1 " + label.encode() + b"\0" + self._hellos + body, hashlib.sha256
+            key, b"quorate 2 " + label.encode() + b"\0" + self._transcript + body, hashlib.sha256
         )
+
+    def _choose_key(self, label: str, *proofs: bytes) -> bool:
+        """Find the key that has made one of the peer's proofs. Returns False if there is none."""
+        for key in self._keys:
+            mac = self._mac(key, label)
+            if any(hmac.compare_digest(proof, mac[: len(proof)]) for proof in proofs):
+                self._key = key
+                return True
+        return False
 
     def _send_ident(self, ident: Ident) -> None:
         body = ident.encode()
@@ -263,7 +285,7 @@ class Handshake:
             raise ValueError(
                 f"the identity message has {len(body)} bytes, over the limit of {IDENT_LIMIT_BYTES}"
             )
-        self._out += _LENGTH.pack(len(body)) + body + self._mac(self._own_label() + " ident", body)
+        self._out += _LENGTH.pack(len(body)) + body + self._mac(self._key, self._own_label() + " ident", body)
 
     def _open(self) -> None:
         self.state = State.OPEN
@@ -318,7 +340,7 @@ class Handshake:
 class DialerHandshake(Handshake):
     """The side that connected. After `Identified`, the caller calls `identify` or closes the connection."""
 
-    def __init__(self, *, hello: Hello, cookie: bytes, deadline: float) -> None:
+    def __init__(self, *, hello: Hello, cookie: Cookie, deadline: float) -> None:
         super().__init__(cookie=cookie, deadline=deadline)
         self.hello = hello
         self._raw = hello.encode()
@@ -331,13 +353,15 @@ class DialerHandshake(Handshake):
         self.state = State.VERDICT
 
     def _heard_hello(self, raw: bytes, low: int, high: int) -> None:
-        self._hellos = self._raw + raw
+        self._transcript = self._raw + raw
 
     def _greeted(self, peer: Hello) -> None:
         if peer.role is not Role.NODE or peer.lane is not self.hello.lane:
             self._fail(Failure.GARBAGE, "the peer replied with the wrong role or lane")
             return
-        self._out += self._mac("dialer")
+        proof = b"".join(self._mac(key, "dialer")[:_HALF] for key in (self._keys[0], self._keys[-1]))
+        self._out += proof
+        self._transcript += proof
         self.state = State.PROOF
 
     def _step_proof(self) -> bool:
@@ -349,7 +373,7 @@ class DialerHandshake(Handshake):
         if len(self._in) < 1 + PROOF_BYTES:
             return False
         self._take(1)
-        if not hmac.compare_digest(self._take(PROOF_BYTES), self._mac("acceptor")):
+        if not self._choose_key("acceptor", self._take(PROOF_BYTES)):
             self._fail(
                 Failure.WRONG_COOKIE,
                 "the peer accepted this node's proof of the cookie, but its own is wrong",
@@ -397,7 +421,7 @@ class AcceptorHandshake(Handshake):
         *,
         nonce: bytes,
         ident: Ident,
-        cookie: bytes,
+        cookie: Cookie,
         deadline: float,
         reflected: Callable[[bytes], bool] = lambda nonce: False,
     ) -> None:
@@ -424,7 +448,7 @@ class AcceptorHandshake(Handshake):
         lane = raw[len(MAGIC) + 5]  # returned unchanged; `_step_hello` checks it later
         own = _HELLO.pack(MAGIC, VERSION_MIN, VERSION_MAX, Role.NODE, lane, self._nonce)
         self._out += own
-        self._hellos = raw + own
+        self._transcript = raw + own
 
     def _greeted(self, peer: Hello) -> None:
         if self._reflected(peer.nonce):
@@ -435,12 +459,14 @@ class AcceptorHandshake(Handshake):
     def _step_proof(self) -> bool:
         if len(self._in) < PROOF_BYTES:
             return False
-        if not hmac.compare_digest(self._take(PROOF_BYTES), self._mac("dialer")):
+        proof = self._take(PROOF_BYTES)
+        if not self._choose_key("dialer", proof[:_HALF], proof[_HALF:]):
             self._out += bytes((Refusal.WRONG_COOKIE,))
             self._fail(Failure.WRONG_COOKIE, "the peer has a different cookie", Refusal.WRONG_COOKIE)
             return False
+        self._transcript += proof
         self._out += bytes((_PROCEED,))
-        self._out += self._mac("acceptor")
+        self._out += self._mac(self._key, "acceptor")
         self._send_ident(self._ident)
         self.state = State.IDENT
         return True

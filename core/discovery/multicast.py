@@ -9,6 +9,7 @@ import asyncio
 import hashlib
 import hmac
 import socket
+from collections.abc import Sequence
 
 from quorate.core.errors import ConfigError
 from quorate.core.runtime.ports import Clock
@@ -28,13 +29,14 @@ class Multicast(Discovery, asyncio.DatagramProtocol):
     """Announces the node `name`, and collects the announcements of the others.
 
     If the name has no port, the node is announced with the one on which it listens.
+    `secret` is one secret, or a list of two while it is rotated.
     `interface` is the address of the network interface to use. By default, the system chooses.
     """
 
     def __init__(
         self,
         name: str,
-        secret: str | bytes,
+        secret: str | bytes | Sequence[bytes],
         *,
         group: str = GROUP,
         port: int = PORT,
@@ -45,7 +47,8 @@ class Multicast(Discovery, asyncio.DatagramProtocol):
         if not secret:
             raise ConfigError("multicast needs a secret, the same on all nodes of the cluster")
         self._name = name
-        self._key = secret.encode() if isinstance(secret, str) else secret
+        secret = secret.encode() if isinstance(secret, str) else secret
+        self._keys = [secret] if isinstance(secret, bytes) else list(secret)
         self._where = group, port
         self._interface = interface
         self._clock = clock or RealClock()
@@ -64,7 +67,8 @@ class Multicast(Discovery, asyncio.DatagramProtocol):
             loop = asyncio.get_running_loop()
             self._transport, _ = await loop.create_datagram_endpoint(lambda: self, sock=self._socket())
         name = self._name.encode()
-        self._transport.sendto(self._sign(name) + name, self._where)
+        for digest in self._sign(name):
+            self._transport.sendto(digest + name, self._where)
         since = self._clock.monotonic() - FORGET_S
         self._heard = {peer: at for peer, at in self._heard.items() if at >= since}
         return set(self._heard)
@@ -78,14 +82,17 @@ class Multicast(Discovery, asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: object) -> None:
         digest, name = data[:_DIGEST_BYTES], data[_DIGEST_BYTES:]
-        if not hmac.compare_digest(digest, self._sign(name)) or name == self._name.encode():
+        if (
+            not any(hmac.compare_digest(digest, own) for own in self._sign(name))
+            or name == self._name.encode()
+        ):
             return
         peer = name.decode(errors="replace")
         if peer in self._heard or len(self._heard) < _PEERS_LIMIT:
             self._heard[peer] = self._clock.monotonic()
 
-    def _sign(self, name: bytes) -> bytes:
-        return hmac.digest(self._key, b"quorate multicast " + name, hashlib.sha256)
+    def _sign(self, name: bytes) -> list[bytes]:
+        return [hmac.digest(key, b"quorate multicast " + name, hashlib.sha256) for key in self._keys]
 
     def _socket(self) -> socket.socket:
         """A socket that several nodes on this host can share."""

@@ -5,6 +5,7 @@ the second. Only connections that `arbitration.py` has accepted become links.
 """
 
 import logging
+import ssl
 from collections.abc import Callable
 
 from quorate.core.authentication.handshake import (
@@ -18,7 +19,7 @@ from quorate.core.authentication.handshake import (
 )
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import ConfigError
-from quorate.core.runtime.ports import Timer
+from quorate.core.runtime.ports import ServerTLS, Timer
 from quorate.core.values.address import NodeName
 from quorate.core.values.frames import Lane
 
@@ -29,6 +30,8 @@ from .link import PROBE_BYTES, Link
 from .peer_table import PeerEntry, PeerPolicy, PeerTable
 
 log = logging.getLogger("quorate.links")
+
+_WARNINGS_LIMIT = 100  # of different refusals under TLS that are logged
 
 
 class Acceptor:
@@ -42,6 +45,39 @@ class Acceptor:
         self._closed = False
         self._unfinished: dict[Connection, None] = {}  # in order of arrival
         self._waiting: dict[Connection, tuple[PeerEntry, Timer]] = {}  # first lanes that wait for the second
+        self._warned: set[str] = set()
+
+    def server_tls(self) -> ServerTLS | None:
+        """How the TCP server runs TLS handshakes. They have the same limits as the handshakes that follow them."""
+        tls, config = self._endpoint.tls, self._endpoint.config
+        if tls is None:
+            return None
+        return ServerTLS(
+            lambda: tls.context(self._clock.monotonic(), server=True),
+            config.handshakes_limit,
+            config.handshake_s,
+            self._tls_refused,
+        )
+
+    def _tls_refused(self, reason: str, error: OSError | None) -> None:
+        self._endpoint.counters.refuse(reason)
+        if isinstance(error, ssl.SSLCertVerificationError):
+            self._warn_once(
+                f"its certificate is invalid ({error.verify_message}). It needs a current one from a CA in --tls-ca"
+            )
+        elif reason == "no_tls":
+            self._warn_once("it does not use TLS")
+        elif isinstance(error, ssl.SSLError):
+            self._warn_once(f"its TLS handshake failed ({error.reason})")
+
+    def _warn_once(self, why: str) -> None:
+        if why not in self._warned and len(self._warned) < _WARNINGS_LIMIT:
+            self._warned.add(why)
+            log.warning(
+                "%s: refused a peer, because %s. Further such refusals are only counted",
+                self._endpoint.name,
+                why,
+            )
 
     def protocol(self) -> Connection:
         """Create the protocol of an accepted connection. The TCP server calls this."""
@@ -117,7 +153,10 @@ class Acceptor:
             self._endpoint.counters.refuse("malformed")
             connection.abort(f"the peer sent an invalid node name: {error}")
             return
-        if hello.lane is Lane.CONTROL:
+        if why := self._endpoint.misnamed(connection, ident):
+            self._warn_once(f"its certificate {why}")
+            self._refuse(connection, Refusal.MISNAMED)
+        elif hello.lane is Lane.CONTROL:
             self._judge(connection, ident)
         else:
             self._join(connection, ident)

@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 from quorate.core.authentication.handshake import AcceptorHandshake, DialerHandshake, Event, Failed, Opened
 from quorate.core.lanes.clocks import STAMP, HybridClock
@@ -166,6 +166,10 @@ class Connection(asyncio.Protocol):
         self.on_writable()
 
     # -- the handshake -------------------------------------------------------------------------------------
+
+    def certificate(self) -> dict[str, Any]:
+        """The verified certificate of the peer. Empty without TLS."""
+        return (self._transport and self._transport.get_extra_info("peercert")) or {}
 
     def advance(self, events: list[Event] | None = None) -> None:
         """Write the output of the handshake after its owner took a step. `events` are the results of that step."""

@@ -14,13 +14,11 @@ from contextlib import asynccontextmanager
 from contextvars import Context
 from itertools import islice
 
+from quorate.core.authentication.explanations import connect_error, handshake_error, other_cluster
 from quorate.core.authentication.handshake import (
-    VERSION_MAX,
-    VERSION_MIN,
     DialerHandshake,
     Event,
     Failed,
-    Failure,
     Identified,
     Opened,
     Refusal,
@@ -30,13 +28,11 @@ from quorate.core.authentication.handshake import (
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import (
     ConfigError,
-    CookieMismatch,
     HandshakeFailed,
     LinkError,
     LinkForbidden,
     NameInUse,
-    OtherCluster,
-    VersionMismatch,
+    TLSMismatch,
 )
 from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import Address, NodeName
@@ -63,64 +59,8 @@ class Abandoned(Exception):
     """The dial is not needed, because another attempt with the same peer takes precedence."""
 
 
-def connect_error(address: Address, error: Exception) -> LinkError:
-    """Explain why no connection to `address` could be made."""
-    if isinstance(error, ConnectionRefusedError):
-        problem = LinkError(f"nothing listens at {address}: the node is not running, or has another name")
-        problem.refused = True
-        return problem
-    return LinkError(f"cannot connect to {address}: {getattr(error, 'strerror', None) or error}")
-
-
-def handshake_error(address: Address, failed: Failed) -> LinkError:
-    """Return the error for the caller that dialled `address`."""
-    if failed.failure is Failure.WRONG_COOKIE:
-        return CookieMismatch(
-            f"{address} has a different cookie: give both sides the same one "
-            "(--cookie-file, QUORATE_COOKIE or ~/.quorate.cookie)"
-        )
-    if failed.failure is Failure.VERSION and failed.versions is not None:
-        low, high = failed.versions
-        return VersionMismatch(
-            f"{address} supports protocol versions {low} to {high}, this side {VERSION_MIN} to {VERSION_MAX}: "
-            "upgrade the older of the two"
-        )
-    if failed.failure is Failure.HUNG_UP:
-        return HandshakeFailed(
-            f"{address} closed the connection before it accepted this one; it may be stopping"
-        )
-    match failed.refusal:
-        case Refusal.NAME_IN_USE:
-            return NameInUse(
-                f"{address} is linked to another running node with this node's name: stop that one, or start "
-                "this one under another name"
-            )
-        case Refusal.DRAINING:
-            return HandshakeFailed(f"{address} is stopping and accepts no new links")
-        case Refusal.UNWANTED:
-            return HandshakeFailed(
-                f"{address} has disconnected from this node: call connect() there to allow links again"
-            )
-        case Refusal.OTHER_CLUSTER:
-            return _other_cluster(address)
-        case Refusal.TOPOLOGY:
-            return LinkForbidden(f"the topology of {address} does not allow a link with this node")
-    return HandshakeFailed(f"the handshake with {address} failed: {failed.detail}")
-
-
 def forbidden_here(name: str) -> LinkForbidden:
     return LinkForbidden(f"the topology of this node does not allow a link with {name}")
-
-
-def _other_cluster(address: Address, cluster: bytes = b"", led: bool = False) -> OtherCluster:
-    return OtherCluster(
-        f"{address} belongs to another cluster, so this node does not link to it. If both clusters are needed, for example "
-        "because one is a restored backup, give them different cookies. Otherwise, see with `quorate names` which of them has "
-        "your names, and restart the other one's nodes. If they have data directories, give them new ones, and keep the old "
-        "ones",
-        cluster,
-        led,
-    )
 
 
 class LaneDial:
@@ -141,7 +81,7 @@ class LaneDial:
                 lambda: self.connection,
                 self._address.host,
                 self._address.port,
-                ssl_context=self._endpoint.client_ssl,
+                ssl_context=self._endpoint.dial_context(),
             )
         except BaseException:
             self.connection.not_made("the dial failed or was cancelled")
@@ -180,7 +120,14 @@ class LaneDial:
     def handshake_event(self, connection: Connection, event: Event) -> None:
         match event:
             case Identified(ident=ident):
-                if not self._identified.done():
+                if why := self._endpoint.misnamed(connection, ident):
+                    self._fail(
+                        TLSMismatch(
+                            f"the certificate of {self._address} {why}: that node needs one with its name"
+                        )
+                    )
+                    connection.abort("the certificate does not name the peer")
+                elif not self._identified.done():
                     self._identified.set_result(ident)
             case Opened():
                 if not self._opened.done():
@@ -191,7 +138,8 @@ class LaneDial:
                 elif self._endpoint.came_back(connection):
                     self._fail(Abandoned(f"{self._address} leads back to this node"))
                 else:
-                    self._fail(handshake_error(self._address, event))
+                    after_tls = self._endpoint.tls is not None and connection.handshake.peer_hello is None
+                    self._fail(handshake_error(self._address, event, after_tls=after_tls))
                 connection.close(event.detail)
 
     def _fail(self, error: Exception) -> None:
@@ -587,7 +535,7 @@ class Dialer:
         target.name = ident.name
         refusal = self._policy.refusal(ident)
         if refusal is Refusal.OTHER_CLUSTER:
-            raise _other_cluster(target.address, ident.cluster, ident.led)
+            raise other_cluster(target.address, ident.cluster, ident.led)
         if refusal is Refusal.TOPOLOGY:
             raise forbidden_here(ident.name)
         if refusal is not None:

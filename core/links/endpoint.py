@@ -4,8 +4,10 @@ import asyncio
 import ssl
 from dataclasses import dataclass, field
 
+from quorate.core.authentication.cookie import Keys
 from quorate.core.authentication.handshake import NONCE_BYTES, AcceptorHandshake, DialerHandshake, Hello, Role
 from quorate.core.authentication.ident import RUN_BYTES, TOKEN_BYTES, Ident
+from quorate.core.authentication.tls import TLS, misnamed
 from quorate.core.lanes.clocks import HybridClock
 from quorate.core.lanes.rate import Rate
 from quorate.core.runtime.ports import Runtime
@@ -22,7 +24,7 @@ class Endpoint:
     runtime: Runtime
     name: str
     creation: int
-    cookie: bytes = field(repr=False)
+    cookie: Keys
     config: LinkConfig
     features: frozenset[str] = frozenset()
     cluster: bytes = b""  # see `Ident`
@@ -30,8 +32,7 @@ class Endpoint:
     temporary: bool = False
     on_demand: bool = False
     description: bytes = b""
-    server_ssl: ssl.SSLContext | None = None
-    client_ssl: ssl.SSLContext | None = None
+    tls: TLS | None = None
     counters: LinkCounters = field(default_factory=LinkCounters)
     rates: dict[tuple[str, Lane], Rate | None] = field(
         default_factory=dict
@@ -44,7 +45,6 @@ class Endpoint:
     _none_left: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
-        self.cookie = self.cookie.strip()  # as `cookie.py` does, because a file often ends with a newline
         self.hybrid = HybridClock(self.config.skew_limit_s)
         self.run = self.runtime.entropy.token(RUN_BYTES)
 
@@ -69,6 +69,13 @@ class Endpoint:
     def belongs_elsewhere(self, cluster: bytes) -> bool:
         """Whether a peer with this cluster id and this node belong to different clusters."""
         return bool(cluster and self.cluster and cluster != self.cluster)
+
+    def dial_context(self) -> ssl.SSLContext | None:
+        return None if self.tls is None else self.tls.context(self.runtime.clock.monotonic(), server=False)
+
+    def misnamed(self, connection: Connection, ident: Ident) -> str:
+        """Return "" if the peer may have the name that it claims. Otherwise, say what its certificate names."""
+        return "" if self.tls is None else misnamed(connection.certificate(), ident.name)
 
     def new_token(self) -> bytes:
         return self.runtime.entropy.token(TOKEN_BYTES)

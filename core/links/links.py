@@ -11,15 +11,15 @@ The listener is called on the event loop. For each link it gets `link_up`, any n
 import asyncio
 import errno
 import logging
-import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Protocol
 
-from quorate.core.authentication.cookie import WEAK_BYTES
+from quorate.core.authentication.cookie import Cookie, keys_of
 from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
+from quorate.core.authentication.tls import TLS
 from quorate.core.discovery.discovery import Discovery
 from quorate.core.errors import ConfigError, DecodeError, LinkError, LinkForbidden
 from quorate.core.lanes.rate import Rate
@@ -27,7 +27,7 @@ from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
 from quorate.core.runtime.timers import sleep, timeout
-from quorate.core.values.address import NodeName, is_loopback, parse_seed
+from quorate.core.values.address import NodeName, parse_seed
 from quorate.core.values.frames import Channel, Lane
 from quorate.core.values.packing import pack, unpack
 
@@ -95,14 +95,14 @@ class LinkListener(Protocol):
 class Links:
     """All links of the node `name`, which contains the address to listen on.
 
-    `creation` must be higher at each start of the node. `cookie` is the shared secret; white space around it is ignored.
+    `creation` must be higher at each start of the node. `cookie` is the shared secret, or a list of two.
     `seeds` are the first peers to dial (`app@host:port` or `host:port`). More are learned from peers, from `discovery`
     and by `connect`. Each is dialled whenever it is not linked. A peer that only other nodes have named is forgotten if
     it was neither linked nor mentioned for `LinkConfig.forget_s`. A node that is `on_demand` links only with its seeds, with
     peers passed to `connect`, and with those that it has something to send to (`reach`); no other node is told of it. It uses
     the `discovery` until it has joined a cluster, and whenever it has lost all links with nodes that keep the store.
-    `cluster` is as for `join`. Without a `policy`, all links are allowed. With `server_ssl` and `client_ssl`, all connections
-    use TLS. Raises `ConfigError` for an invalid name or an empty cookie.
+    `cluster` is as for `join`. Without a `policy`, all links are allowed. With `tls`, all connections
+    use TLS. Raises `ConfigError` for an invalid name or a short cookie.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class Links:
         *,
         name: str,
         creation: int,
-        cookie: bytes,
+        cookie: Cookie,
         listener: LinkListener,
         seeds: Sequence[str] = (),
         config: LinkConfig | None = None,
@@ -120,24 +120,20 @@ class Links:
         on_demand: bool = False,
         policy: LinkPolicy | None = None,
         discovery: Discovery | None = None,
-        server_ssl: ssl.SSLContext | None = None,
-        client_ssl: ssl.SSLContext | None = None,
+        tls: TLS | None = None,
     ) -> None:
         self._name = NodeName.parse(name, own=True)
-        if not cookie.strip():
-            raise ConfigError("the cookie is empty: give all nodes of the cluster the same secret")
         self._endpoint = Endpoint(
             runtime=runtime,
             name=name,
             creation=creation,
-            cookie=cookie,
+            cookie=keys_of(cookie),
             config=config or LinkConfig(),
             features=features,
             cluster=cluster,
             on_demand=on_demand,
             description=b"" if policy is None else policy.description,
-            server_ssl=server_ssl,
-            client_ssl=client_ssl,
+            tls=tls,
         )
         self._listener = listener
         self._policy = policy
@@ -187,14 +183,6 @@ class Links:
         """Listen, and begin to dial. Raises `LinkError` if the node cannot listen on its address."""
         if self._server is None:
             self._server = await self._listen()
-        if len(self._endpoint.cookie) < WEAK_BYTES and not is_loopback(self._name.host):
-            log.warning(
-                "%s: the cookie has only %d bytes, so anyone who records network traffic can guess it. Use at least %d "
-                "random bytes, for example from `openssl rand -hex 32`",
-                self.name,
-                len(self._endpoint.cookie),
-                WEAK_BYTES,
-            )
         self._dialing.start()
         self._timer = self._endpoint.runtime.clock.call_later(self._endpoint.config.discovery_s, self._tick)
         if self._discovery is not None:
@@ -231,7 +219,7 @@ class Links:
         host = self._endpoint.config.listen_host or self._name.host
         try:
             return await self._endpoint.runtime.network.create_server(
-                self._accepting.protocol, host, self._name.port, ssl_context=self._endpoint.server_ssl
+                self._accepting.protocol, host, self._name.port, tls=self._accepting.server_tls()
             )
         except OSError as error:
             raise LinkError(self._cannot_listen(host, error)) from error

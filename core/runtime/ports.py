@@ -73,6 +73,18 @@ class Server(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class ServerTLS:
+    """How a server runs the TLS handshakes of accepted connections, before their protocols see them."""
+
+    context: Callable[[], ssl.SSLContext]  # called for each connection
+    limit: int  # of concurrent handshakes; one more replaces the oldest
+    timeout_s: float
+    refused: Callable[
+        [str, OSError | None], None
+    ]  # gets "overloaded", "timeout", "hung_up", "no_tls" or "tls"
+
+
 class Network(Protocol):
     """Ordered byte streams between addresses, as asyncio protocols and transports."""
 
@@ -82,7 +94,7 @@ class Network(Protocol):
         host: str,
         port: int,
         *,
-        ssl_context: ssl.SSLContext | None = None,
+        tls: ServerTLS | None = None,
     ) -> Server:
         """Listen; each accepted connection gets `factory()`. Raises `OSError`, for example if the port is in use."""
         ...

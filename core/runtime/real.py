@@ -17,6 +17,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from contextvars import Context
 from functools import lru_cache, partial
 from pathlib import Path
@@ -26,15 +27,16 @@ from zoneinfo import ZoneInfo
 
 from .fork_guard import FORK_GUARD
 from .loop_monitor import RealLoopMonitor
-from .ports import Clock, Disk, Entropy, Network, Runtime, Server, Timer
+from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
 from .real_disk import RealDisk, sync_fd
 
 SOCKET_BUFFER_BYTES = 128 * 1024
 """Kernel buffer per direction. It is small, so that a bulk transfer cannot put seconds of data ahead of a ping."""
 
-
-TLS_HANDSHAKE_S = 10.0
-"""Time limit of a TLS handshake (asyncio's default is 60 s). The protocol's own deadlines begin only after it."""
+_ACCEPTS_AT_ONCE = 16  # in one turn of the loop
+_ACCEPT_PAUSE_S = 0.1  # if the process has too many open files
+_TLS_HANDSHAKE = b"\x16"  # the first byte from a TLS client
+_TLS_ALERT = bytes.fromhex("15030300020246")  # fatal: protocol version
 
 
 def _monotonic_source() -> Callable[[], float]:
@@ -130,6 +132,121 @@ class RealServer:
             await asyncio.sleep(0)
 
 
+class TLSServer:
+    """Listening sockets whose connections begin with a TLS handshake.
+
+    asyncio's own server hides a connection until that handshake is over, so strangers could use up all files. This one
+    accepts by itself, and limits the handshakes. A silent connection costs no TLS state.
+    """
+
+    def __init__(
+        self, sockets: list[socket.socket], factory: Callable[[], asyncio.Protocol], tls: ServerTLS
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._sockets = sockets
+        self._port: int = sockets[0].getsockname()[1]
+        self._factory = factory
+        self._tls = tls
+        self._unfinished: dict[socket.socket, None] = {}  # in order of arrival
+        self._tasks: set[asyncio.Task[None]] = set()
+        for listening in sockets:
+            listening.setblocking(False)
+            _tune(listening)
+            FORK_GUARD.add(listening.fileno())
+            self._watch(listening)
+
+    def port(self) -> int:
+        return self._port
+
+    def close(self) -> None:
+        sockets, self._sockets = self._sockets, []
+        for listening in sockets:
+            self._loop.remove_reader(listening.fileno())
+            listening.close()
+        for connection in list(self._unfinished):
+            self._drop(connection, "hung_up")
+
+    async def wait_closed(self) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def _watch(self, listening: socket.socket) -> None:
+        if listening in self._sockets:
+            self._loop.add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        for _ in range(_ACCEPTS_AT_ONCE):
+            try:
+                connection, _ = listening.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError:
+                self._loop.remove_reader(listening.fileno())
+                self._loop.call_later(_ACCEPT_PAUSE_S, self._watch, listening)
+                return
+            connection.setblocking(False)
+            FORK_GUARD.add(connection.fileno())
+            if len(self._unfinished) >= self._tls.limit:
+                self._drop(next(iter(self._unfinished)), "overloaded")
+            self._unfinished[connection] = None
+            task = self._loop.create_task(self._secure(connection), name="quorate TLS handshake")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def _drop(self, connection: socket.socket, reason: str, error: OSError | None = None) -> None:
+        """End a handshake. Its task then reads the end of the stream, and closes the socket."""
+        if connection in self._unfinished:
+            del self._unfinished[connection]
+            self._tls.refused(reason, error)
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+    async def _secure(self, connection: socket.socket) -> None:
+        timer = self._loop.call_later(self._tls.timeout_s, self._drop, connection, "timeout")
+        try:
+            if await self._begins_tls(connection):
+                await self._loop.connect_accepted_socket(
+                    partial(_Newcomer, self._factory), connection, ssl=self._tls.context()
+                )
+        except OSError as error:
+            self._drop(connection, "tls" if isinstance(error, ssl.SSLError) else "hung_up", error)
+        finally:
+            timer.cancel()
+            self._unfinished.pop(connection, None)
+
+    async def _begins_tls(self, connection: socket.socket) -> bool:
+        """Wait for the first byte. Unless this returns True, the socket is closed."""
+        readable = asyncio.Event()
+        self._loop.add_reader(connection.fileno(), readable.set)
+        begins = False
+        try:
+            await readable.wait()
+            first = connection.recv(1, socket.MSG_PEEK)
+            begins = first == _TLS_HANDSHAKE and connection in self._unfinished
+            if not begins:
+                connection.recv(4096)  # unread bytes would reset the connection, and the alert with it
+                connection.send(_TLS_ALERT)
+                self._drop(connection, "no_tls" if first else "hung_up")
+            return begins
+        finally:
+            self._loop.remove_reader(connection.fileno())
+            if not begins:
+                connection.close()
+
+
+async def _bind(host: str, port: int) -> list[socket.socket]:
+    found = await asyncio.get_running_loop().getaddrinfo(
+        host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    with ExitStack() as opened:
+        sockets = [
+            opened.enter_context(socket.create_server(address, family=family))
+            for family, _, _, _, address in dict.fromkeys(found)
+        ]
+        opened.pop_all()
+    return sockets
+
+
 class RealNetwork:
     """TCP on the running loop, of asyncio or uvloop."""
 
@@ -139,15 +256,15 @@ class RealNetwork:
         host: str,
         port: int,
         *,
-        ssl_context: ssl.SSLContext | None = None,
+        tls: ServerTLS | None = None,
     ) -> Server:
         """Listen on every address that `host` resolves to. With port 0, each address may get a different port."""
+        if tls is not None:
+            return TLSServer(await _bind(host, port), factory, tls)
         server = await asyncio.get_running_loop().create_server(
             partial(_Newcomer, factory),
             host,
             port,
-            ssl=ssl_context,
-            ssl_handshake_timeout=None if ssl_context is None else TLS_HANDSHAKE_S,
             # On Windows the option would let two processes listen on one port.
             reuse_address=sys.platform != "win32",
             start_serving=False,
@@ -169,11 +286,7 @@ class RealNetwork:
         ssl_context: ssl.SSLContext | None = None,
     ) -> asyncio.Transport:
         transport, _ = await asyncio.get_running_loop().create_connection(
-            factory,
-            host,
-            port,
-            ssl=ssl_context,
-            ssl_handshake_timeout=None if ssl_context is None else TLS_HANDSHAKE_S,
+            factory, host, port, ssl=ssl_context
         )
         connection = transport.get_extra_info("socket")
         _tune(connection)
@@ -202,6 +315,28 @@ def real_runtime(data_dir: str | Path | None = None) -> Runtime:
     disk: Disk | None = None if data_dir is None else RealDisk(data_dir)
     watch = partial(RealLoopMonitor, clock)
     return Runtime(network=network, clock=clock, entropy=entropy, disk=disk, monitor_loop=watch)
+
+
+def tls_context(cert: str, key: str, ca: str, *, server: bool) -> ssl.SSLContext:
+    """A context for mutual TLS 1.3 that trusts only `ca`, and does not check host names. Raises `OSError`."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    if server:
+        context.num_tickets = 0  # sessions are never resumed
+    context.load_verify_locations(ca)
+    context.load_cert_chain(cert, key, password="")  # with None, OpenSSL would ask on the terminal
+    return context
+
+
+def file_stamp(path: str | Path) -> tuple[int, ...]:
+    """A value that changes when a file is written or replaced. Empty if the file cannot be reached."""
+    try:
+        found = os.stat(path)
+    except OSError:
+        return ()
+    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
 def file_mode(path: str | Path) -> int:

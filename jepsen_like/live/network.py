@@ -20,6 +20,7 @@ import ssl
 from collections.abc import Callable
 
 from quorate.core import Clock, ConfigError, Network, Server
+from quorate.core.runtime.ports import ServerTLS
 
 from .taps import Evidence, Faults, Gate, Host, Tap
 
@@ -45,12 +46,12 @@ class FaultyNetwork:
         host: str,
         port: int,
         *,
-        ssl_context: ssl.SSLContext | None = None,
+        tls: ServerTLS | None = None,
     ) -> Server:
         """Listen. The server does not see connections that arrive while isolated until the heal."""
         gate = Gate()
         inner = await self._inner.create_server(
-            lambda: Tap(self._faults, factory, None, gate), host, port, ssl_context=ssl_context
+            lambda: Tap(self._faults, factory, None, gate), host, port, tls=tls
         )
         return _FaultyServer(inner, gate)
 

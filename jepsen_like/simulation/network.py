@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from quorate.core import Server
+from quorate.core.runtime.ports import ServerTLS
 
 from .errors import NotSimulated
 from .hosts import Host, Listener
@@ -307,10 +308,10 @@ class HostNetwork:
         host: str,
         port: int,
         *,
-        ssl_context: ssl.SSLContext | None = None,
+        tls: ServerTLS | None = None,
     ) -> Server:
         """Listen on the node's own host; `host` is ignored. Raises `OSError`, and `NotSimulated` for TLS."""
-        _refuse_tls(ssl_context)
+        _refuse_tls(tls)
         return SimServer(self._network.listen(self._host, port, factory, self._group.context))
 
     async def create_connection(

@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 APP = "sim"
 PORT = 9000
-COOKIE = "the cookie of a simulated cluster"  # long enough that nodes do not warn about it
+COOKIE = "the cookie of a simulated cluster"
 SYNC_S = 0.0003
 LIMIT_S = 3600.0
 

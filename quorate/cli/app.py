@@ -11,10 +11,11 @@ from quorate.loop import run_command
 
 from . import connect, output
 from .backup import backup, recover, restore, store_app
+from .certs import certs_app
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
-from .options import At, CookieFile, Json, split, tags_of
+from .options import DEFAULTS, At, Credentials, Json, split, tags_of, with_credentials
 from .singletons import cordon, ensure, move, pause, remove, resume, singletons, uncordon, unpin
 
 app = typer.Typer(
@@ -25,6 +26,7 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
+app.add_typer(certs_app)
 app.add_typer(jepsen_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
@@ -42,7 +44,7 @@ for command in (
     cordon,
     uncordon,
 ):
-    app.command()(command)
+    app.command()(with_credentials(command))
 
 
 def _print_version(asked: bool) -> None:
@@ -69,6 +71,7 @@ def start(
 
 
 @app.command()
+@with_credentials
 def node(
     name: Annotated[
         str,
@@ -125,7 +128,7 @@ def node(
             envvar="QUORATE_STATES",
         ),
     ] = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     preset: Annotated[
         str, typer.Option(help="How fast failures are detected: local, lan or wan; the same on each node.")
     ] = "lan",
@@ -204,7 +207,7 @@ def node(
         role=role,
         store=store,
         states=states,
-        cookie_file=cookie_file,
+        credentials=credentials,
         preset=preset,
         exports=list(export or ()),
         applications=list(application or ()),
@@ -224,9 +227,10 @@ def node(
 
 
 @app.command()
-def status(at: At = None, cookie_file: CookieFile = None, json: Json = False) -> None:
+@with_credentials
+def status(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
     """Show a node, its store and its singletons."""
-    found = _expect(dict, connect.ask(at, "status", cookie_file=cookie_file), "status")
+    found = _expect(dict, connect.ask(at, "status", credentials=credentials), "status")
     if json:
         output.print_json(found)
     else:
@@ -234,16 +238,17 @@ def status(at: At = None, cookie_file: CookieFile = None, json: Json = False) ->
 
 
 @app.command()
+@with_credentials
 def health(
     live: Annotated[
         bool, typer.Option("--live", help="Only check that the node need not be restarted.")
     ] = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Check that names and singletons are available on a node. Exit code 1 if not."""
-    found = _expect(dict, connect.ask(at, "health", cookie_file=cookie_file), "health")
+    found = _expect(dict, connect.ask(at, "health", credentials=credentials), "health")
     if json:
         output.print_json(found)
     if not found.get("live" if live else "ready"):
@@ -253,14 +258,15 @@ def health(
 
 
 @app.command()
+@with_credentials
 def processes(
     limit: Annotated[int, typer.Option(help="How many to show.", min=1)] = 20,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """List processes of a node, the longest mailboxes first."""
-    found = _expect(dict, connect.ask(at, "processes", limit, cookie_file=cookie_file), "processes")
+    found = _expect(dict, connect.ask(at, "processes", limit, credentials=credentials), "processes")
     if json:
         output.print_json(found)
     else:
@@ -268,6 +274,7 @@ def processes(
 
 
 @app.command()
+@with_credentials
 def process(
     which: Annotated[
         str,
@@ -277,11 +284,11 @@ def process(
     ],
     state: Annotated[bool, typer.Option("--state", help="Include the attributes of a server.")] = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Show what a process is doing, what it waits for, and optionally the state of a server."""
-    found = connect.ask_for_process(at, which, state=state, cookie_file=cookie_file)
+    found = connect.ask_for_process(at, which, state=state, credentials=credentials)
     if json:
         output.print_json(found)
     else:
@@ -289,14 +296,15 @@ def process(
 
 
 @app.command()
+@with_credentials
 def names(
     prefix: Annotated[str, typer.Argument(help="List only names that begin with this.")] = "",
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """List the names of processes and singletons in the cluster, with their owners."""
-    found = connect.ask_for_all(at, "names", prefix, cookie_file=cookie_file)
+    found = connect.ask_for_all(at, "names", prefix, credentials=credentials)
     if json:
         output.print_json(found)
         return
@@ -313,14 +321,15 @@ def names(
 
 
 @app.command()
+@with_credentials
 def whereis(
     name: Annotated[str, typer.Argument(help="A registered name or a singleton.")],
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Show which process has a name. Exit code 1 if there is none."""
-    found = connect.ask(at, "whereis", name, cookie_file=cookie_file)
+    found = connect.ask(at, "whereis", name, credentials=credentials)
     if found is None:
         raise CommandFailed(f"no process has the name {name!r}")
     entry = _expect(dict, found, "whereis")
@@ -339,16 +348,17 @@ def whereis(
 
 
 @app.command()
+@with_credentials
 def drain(
     at: At = None,
     deadline_s: Annotated[
         float, typer.Option(help="How long to wait for the handoff, in seconds.")
     ] = connect.DRAIN_S,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Make a node hand everything over to the others. A node of `quorate node` then exits, as after SIGTERM."""
-    report = connect.ask(at, "drain", deadline_s, cookie_file=cookie_file, timeout_s=deadline_s + 10.0)
+    report = connect.ask(at, "drain", deadline_s, credentials=credentials, timeout_s=deadline_s + 10.0)
     if json:
         output.print_json(report)
         return

@@ -15,7 +15,7 @@ from quorate.loop import run_command
 
 from . import connect, output
 from .failures import CommandFailed
-from .options import At, CookieFile, Json
+from .options import DEFAULTS, At, Credentials, Json
 
 if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.raft.backup import Contents
@@ -36,11 +36,11 @@ store_app = typer.Typer(
 )
 
 
-def backup(at: At = None, cookie_file: CookieFile = None) -> None:
+def backup(at: At = None, credentials: Credentials = DEFAULTS) -> None:
     """Write the whole store to stdout: quorate backup > FILE."""
     if sys.stdout.isatty():
         raise typer.BadParameter("a backup is not text: write it to a file, with > FILE")
-    for part in connect.backup_parts(at, cookie_file=cookie_file):
+    for part in connect.backup_parts(at, credentials=credentials):
         sys.stdout.buffer.write(part)
 
 

@@ -1,14 +1,14 @@
 """Sends requests of commands to a node."""
 
 import os
-from pathlib import Path
 from typing import Any
 
-from quorate.core import AdminClient, ConfigError, RemoteError, resolve_cookie, sleep
+from quorate.core import AdminClient, ConfigError, RemoteError, sleep
 from quorate.core.runtime.real import real_runtime
 from quorate.loop import run_command
 
 from .failures import CommandFailed
+from .options import DEFAULTS, Credentials
 
 NODE_VARIABLE = "QUORATE_NODE"
 DEFAULT_NODE = "127.0.0.1:9100"
@@ -22,7 +22,7 @@ def ask(
     op: str,
     args: object = None,
     *,
-    cookie_file: Path | None = None,
+    credentials: Credentials = DEFAULTS,
     timeout_s: float = 10.0,
 ) -> object:
     """Run the operation `op` on a node, and return its result as plain values.
@@ -30,21 +30,21 @@ def ask(
     `node` defaults to the environment variable `QUORATE_NODE`, then to 127.0.0.1:9100. Raises `ConfigError`,
     `LinkError`, `CallTimeout`, `RemoteError`.
     """
-    return run_command(_ask(_node(node), op, args, cookie_file, timeout_s))
+    return run_command(_ask(_node(node), op, args, credentials, timeout_s))
 
 
 def ask_for_all(
-    node: str | None, op: str, prefix: str, *, cookie_file: Path | None = None
+    node: str | None, op: str, prefix: str, *, credentials: Credentials = DEFAULTS
 ) -> list[dict[str, Any]]:
     """Return all "names" or "singletons" that begin with `prefix`. They are requested in pages. Raises the errors of `ask`."""
-    return run_command(_ask_for_all(_node(node), op, prefix, cookie_file))
+    return run_command(_ask_for_all(_node(node), op, prefix, credentials))
 
 
 def ask_for_process(
-    node: str | None, which: str, *, state: bool, cookie_file: Path | None = None
+    node: str | None, which: str, *, state: bool, credentials: Credentials = DEFAULTS
 ) -> dict[str, Any]:
     """Return what a process is doing, from the node where it runs. Raises the errors of `ask` and `CommandFailed`."""
-    return run_command(_ask_for_process(_node(node), which, state, cookie_file))
+    return run_command(_ask_for_process(_node(node), which, state, credentials))
 
 
 def ask_the_leader(
@@ -52,7 +52,7 @@ def ask_the_leader(
     op: str,
     args: object = None,
     *,
-    cookie_file: Path | None = None,
+    credentials: Credentials = DEFAULTS,
     timeout_s: float = 10.0,
     join_s: float = 0.0,
 ) -> object:
@@ -66,7 +66,7 @@ def ask_the_leader(
         until = clock.monotonic() + join_s
         while True:
             try:
-                return await _ask_the_leader(_node(node), op, args, cookie_file, timeout_s)
+                return await _ask_the_leader(_node(node), op, args, credentials, timeout_s)
             except RemoteError as error:
                 if error.type_name != "NotJoined" or clock.monotonic() >= until:
                     raise
@@ -76,10 +76,10 @@ def ask_the_leader(
 
 
 async def _ask_the_leader(
-    node: str, op: str, args: object, cookie_file: Path | None, timeout_s: float
+    node: str, op: str, args: object, credentials: Credentials, timeout_s: float
 ) -> object:
     for _ in range(_HOPS):
-        match await _ask(node, op, args, cookie_file, timeout_s):
+        match await _ask(node, op, args, credentials, timeout_s):
             case {"elsewhere": str(node)}:
                 pass
             case found:
@@ -87,15 +87,15 @@ async def _ask_the_leader(
     raise CommandFailed("the leader keeps changing: try again")
 
 
-def backup_parts(node: str | None, *, cookie_file: Path | None = None) -> list[bytes]:
+def backup_parts(node: str | None, *, credentials: Credentials = DEFAULTS) -> list[bytes]:
     """Return a backup of the store. Raises the errors of `ask`."""
-    return run_command(_backup_parts(_node(node), cookie_file))
+    return run_command(_backup_parts(_node(node), credentials))
 
 
-async def _backup_parts(node: str, cookie_file: Path | None) -> list[bytes]:
+async def _backup_parts(node: str, credentials: Credentials) -> list[bytes]:
     parts: list[bytes] = []
     number = offset = 0
-    async with _client(node, cookie_file) as client:
+    async with _client(node, credentials) as client:
         while True:
             match await client.request("backup", [number, offset], timeout_s=60.0):
                 case {"number": int(number), "size": int(size), "part": bytes(part)}:
@@ -107,9 +107,9 @@ async def _backup_parts(node: str, cookie_file: Path | None) -> list[bytes]:
                 return parts
 
 
-async def _ask_for_process(node: str, which: str, state: bool, cookie_file: Path | None) -> dict[str, Any]:
+async def _ask_for_process(node: str, which: str, state: bool, credentials: Credentials) -> dict[str, Any]:
     for _ in range(_HOPS):
-        match await _ask(node, "process", [which, state], cookie_file, 10.0):
+        match await _ask(node, "process", [which, state], credentials, 10.0):
             case {"elsewhere": str(node)}:
                 pass
             case dict(found):
@@ -119,10 +119,10 @@ async def _ask_for_process(node: str, which: str, state: bool, cookie_file: Path
     raise CommandFailed(f"{which} keeps moving between nodes: try again")
 
 
-async def _ask_for_all(node: str, op: str, prefix: str, cookie_file: Path | None) -> list[dict[str, Any]]:
+async def _ask_for_all(node: str, op: str, prefix: str, credentials: Credentials) -> list[dict[str, Any]]:
     names: list[dict[str, Any]] = []
     after = b""
-    async with _client(node, cookie_file) as client:
+    async with _client(node, credentials) as client:
         while True:
             match await client.request(op, [prefix, after], timeout_s=10.0):
                 case {"after": bytes(after), **page} if isinstance(some := page.get(op), list):
@@ -141,13 +141,10 @@ def _node(node: str | None) -> str:
     return node or os.environ.get(NODE_VARIABLE) or DEFAULT_NODE
 
 
-def _client(node: str, cookie_file: Path | None) -> AdminClient:
-    runtime = real_runtime()
-    return AdminClient(
-        runtime, node, resolve_cookie(cookie_file=cookie_file, env=os.environ, entropy=runtime.entropy)
-    )
+def _client(node: str, credentials: Credentials) -> AdminClient:
+    return AdminClient(real_runtime(), node, credentials.cookie(), tls=credentials.tls())
 
 
-async def _ask(node: str, op: str, args: object, cookie_file: Path | None, timeout_s: float) -> object:
-    async with _client(node, cookie_file) as client:
+async def _ask(node: str, op: str, args: object, credentials: Credentials, timeout_s: float) -> object:
+    async with _client(node, credentials) as client:
         return await client.request(op, args, timeout_s=timeout_s)

@@ -2,7 +2,7 @@
 
 0    success
 1    the command failed: unknown name, port in use, failed check of the demo
-2    the command line, a file or a setting is wrong, including the cookie
+2    the command line, a file or a setting is wrong, including the cookie and certificates
 3    no response from the node, or no majority of the nodes: the operation may or may not have happened
 130  interrupted by Ctrl-C
 """
@@ -18,6 +18,7 @@ from quorate.core import (
     NodeDown,
     QuorateError,
     RemoteError,
+    TLSMismatch,
 )
 
 DONE = 0
@@ -38,7 +39,7 @@ def exit_code(error: BaseException) -> int:
     """Return the exit code for an error. Usage errors of typer (or click) have their own."""
     if isinstance(error, KeyboardInterrupt):
         return INTERRUPTED
-    if isinstance(error, ConfigError | CookieMismatch):
+    if isinstance(error, ConfigError | CookieMismatch | TLSMismatch):
         return USAGE
     if isinstance(error, _UNREACHABLE):
         return UNREACHABLE

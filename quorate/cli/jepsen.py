@@ -176,8 +176,8 @@ def sim(
     from quorate.jepsen_like.runs.runner import RunSpec
 
     from .imports import load_all
-    from .sim_command import SimOptions, default_jobs, read_plan
-    from .sim_command import simulate as simulate_all
+    from .sim.command import SimOptions, default_jobs, read_plan
+    from .sim.command import simulate as simulate_all
 
     if plan is not None:
         given = [f"--{name.removesuffix('_s')}" for name in _SPECIFYING if _was_given(context, name)]

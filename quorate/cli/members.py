@@ -1,6 +1,5 @@
 """`quorate members`: which nodes use the store, which of them vote, and changes of that."""
 
-from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -9,7 +8,7 @@ from quorate.consensus import NoQuorum
 from quorate.core import ConfigError, NodeName
 
 from . import connect, output
-from .options import At, CookieFile, Json
+from .options import DEFAULTS, At, Credentials, Json, with_credentials
 
 members_app = typer.Typer(
     name="members",
@@ -31,13 +30,14 @@ Node = Annotated[str, typer.Argument(help="A node, app@host:port.", metavar="NOD
 
 
 @members_app.callback()
+@with_credentials
 def members(
-    context: typer.Context, at: At = None, cookie_file: CookieFile = None, json: Json = False
+    context: typer.Context, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False
 ) -> None:
     """List the nodes of a cluster, and change which of them vote."""
     if context.invoked_subcommand is not None:
         return
-    match connect.ask_the_leader(at, "members", cookie_file=cookie_file):
+    match connect.ask_the_leader(at, "members", credentials=credentials):
         case list(found):
             _print(found, json)
         case {"members": list(found), "problem": str(problem)}:  # what the node itself sees, without a leader
@@ -70,69 +70,74 @@ def _state(row: dict[str, Any]) -> str:
 
 
 @members_app.command()
+@with_credentials
 def add(
     node: Node,
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Give a node a vote as soon as it has joined. Waits for up to a minute."""
-    _change("promote", [node], dry_run, force, at, cookie_file, json, join_s=0.0 if dry_run else JOIN_S)
+    _change("promote", [node], dry_run, force, at, credentials, json, join_s=0.0 if dry_run else JOIN_S)
 
 
 @members_app.command()
+@with_credentials
 def promote(
     node: Node,
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Give a learner a vote."""
-    _change("promote", [node], dry_run, force, at, cookie_file, json)
+    _change("promote", [node], dry_run, force, at, credentials, json)
 
 
 @members_app.command()
+@with_credentials
 def demote(
     node: Node,
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Take the vote of a node. It goes on running, as a learner."""
-    _change("demote", [node], dry_run, force, at, cookie_file, json)
+    _change("demote", [node], dry_run, force, at, credentials, json)
 
 
 @members_app.command()
+@with_credentials
 def remove(
     node: Node,
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Forget a node that will not come back."""
-    _change("remove", [node], dry_run, force, at, cookie_file, json)
+    _change("remove", [node], dry_run, force, at, credentials, json)
 
 
 @members_app.command()
+@with_credentials
 def replace(
     old: Annotated[str, typer.Argument(help="A voter.", metavar="OLD")],
     new: Annotated[str, typer.Argument(help="A learner.", metavar="NEW")],
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    cookie_file: CookieFile = None,
+    credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
     """Give the vote of one node to another."""
-    _change("replace", [old, new], dry_run, force, at, cookie_file, json)
+    _change("replace", [old, new], dry_run, force, at, credentials, json)
 
 
 def _change(
@@ -141,7 +146,7 @@ def _change(
     dry_run: bool,
     force: bool,
     at: str | None,
-    cookie_file: Path | None,
+    credentials: Credentials,
     json: bool,
     join_s: float = 0.0,
 ) -> None:
@@ -151,7 +156,7 @@ def _change(
         at,
         "change_voters",
         [action, names, dry_run, force],
-        cookie_file=cookie_file,
+        credentials=credentials,
         timeout_s=CHANGE_TIMEOUT_S,
         join_s=join_s,
     )

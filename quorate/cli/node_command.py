@@ -7,7 +7,6 @@ start elsewhere from their last checkpoint. The node's events are printed on std
 
 import asyncio
 import contextlib
-import os
 import signal
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
@@ -16,8 +15,8 @@ from typing import Any, cast
 
 from quorate.cluster_store import Role
 from quorate.consensus import StoreError
-from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp, Timer, resolve_cookie
-from quorate.core.runtime.real import RealClock, RealEntropy
+from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp, Timer
+from quorate.core.runtime.real import RealClock
 from quorate.core.runtime.systemd import ServiceManager
 from quorate.discovery import parse
 from quorate.node import Node
@@ -27,6 +26,7 @@ from quorate.topology import Topology
 from .connect import DRAIN_S
 from .failures import DONE, INTERRUPTED, CommandFailed
 from .imports import load_all
+from .options import DEFAULTS, Credentials
 from .output import Events, drain_result
 
 STATUS_S = 10.0  # between reports to systemd, if it has no watchdog for this process
@@ -46,7 +46,7 @@ class NodeOptions:
     role: str | None = None
     store: str = "raft"
     states: str | None = None
-    cookie_file: Path | None = None
+    credentials: Credentials = DEFAULTS
     preset: str = "lan"
     exports: list[str] = field(default_factory=list)
     applications: list[str] = field(default_factory=list)
@@ -104,10 +104,11 @@ async def serve(options: NodeOptions) -> int:
 
     Raises `ConfigError`, `DataDirError`, `ApplicationFailed`, `CommandFailed` (the port is in use, the disk has failed).
     """
-    cookie = resolve_cookie(cookie_file=options.cookie_file, env=os.environ, entropy=RealEntropy())
+    cookie = options.credentials.cookie()
     node = Node(
         options.name,
         cookie=cookie,
+        tls=options.credentials.tls(),
         seeds=options.seeds,
         discovery=parse(options.discover, name=options.name, cookie=cookie) if options.discover else None,
         voters=options.voters,

@@ -4,7 +4,8 @@ import logging
 
 from quorate.cluster_store import REPLICATED, StoreSetup
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.core import Clock, ConfigError, Runtime, Timer, sleep
+from quorate.core import TLS, Clock, ConfigError, Runtime, Timer, sleep
+from quorate.core.authentication.cookie import Keys
 from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched
 
 from .testimony import Testimony, main
@@ -15,7 +16,7 @@ LOOK_S = 1.0  # between checks that the watchdog runs, and knows the present vot
 RESTARTS = 3  # of the watchdog, in the life of a node
 
 
-def require_watchable(setup: StoreSetup, runtime: Runtime | None) -> None:
+def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | None) -> None:
     """Raise `ConfigError` unless a node with these arguments can have a watchdog."""
     if not setup.shared or setup.engine not in REPLICATED:
         raise ConfigError(
@@ -25,6 +26,10 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None) -> None:
         raise ConfigError(
             "a watchdog is a real process, so it cannot be used with runtime=. In a simulation, use quorate.jepsen_like.Watchdogs"
         )
+    if tls is not None and not tls.files:
+        raise ConfigError(
+            "a watchdog is another process, so it cannot use an ssl.SSLContext of this one: use tls=quorate.TLS(cert, key, ca)"
+        )
     if not can_be_watched():
         raise ConfigError("a watchdog needs a POSIX system, and a Python interpreter in sys.executable")
 
@@ -32,10 +37,11 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None) -> None:
 class WatchdogKeeper:
     """Starts the watchdog of a node, keeps its testimony up to date, and replaces it if it exits."""
 
-    def __init__(self, name: str, store: StoreClient, cookie: bytes, clock: Clock) -> None:
+    def __init__(self, name: str, store: StoreClient, cookie: Keys, tls: TLS | None, clock: Clock) -> None:
         self._name = name
         self._store = store
         self._cookie = cookie
+        self._tls_files = () if tls is None else tls.files
         self._clock = clock
         self._process: WatchdogProcess | None = None
         self._told: Testimony | None = None
@@ -79,7 +85,7 @@ class WatchdogKeeper:
         log.warning("the watchdog of %s %s. %s", self._name, what, then)
 
     def _tell(self) -> None:
-        testimony = Testimony.of(self._name, self._store, self._cookie)
+        testimony = Testimony.of(self._name, self._store, self._cookie, self._tls_files)
         if self._process is None or testimony is None or testimony == self._told:
             return
         if self._process.tell(testimony.encode()):

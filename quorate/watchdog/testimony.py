@@ -4,12 +4,13 @@ import asyncio
 import json
 import logging
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Self
 
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.core import QuorateError, Runtime, sleep, timeout
+from quorate.core import TLS, ConfigError, QuorateError, Runtime, sleep, timeout
 from quorate.core.admin.client import AdminClient
+from quorate.core.authentication.cookie import Cookie, Keys, keys_of
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.watchdog_process import exit_after, last_line_of
 
@@ -27,26 +28,47 @@ class Testimony:
     session: int
     voters: tuple[str, ...]
     limit_s: float
-    cookie: bytes = field(repr=False)
+    keys: Keys  # not the cookie, so that the report does not wait for scrypt
+    tls_files: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, holder: str, store: StoreClient, cookie: bytes) -> Self | None:
+    def of(
+        cls, holder: str, store: StoreClient, cookie: Cookie, tls_files: tuple[str, ...] = ()
+    ) -> Self | None:
         """What to say if this node dies now. None if it has no session."""
         status = store.status()
         if not status.session:
             return None
         voters = tuple(voter for voter in status.voters if voter != holder)
-        return cls(store.cluster_id, holder, status.session, voters, store.timing.busy_ttl_s, cookie)
+        return cls(
+            store.cluster_id,
+            holder,
+            status.session,
+            voters,
+            store.timing.busy_ttl_s,
+            keys_of(cookie),
+            tls_files,
+        )
 
     def encode(self) -> bytes:
         """One line."""
-        fields = [self.cluster.hex(), self.holder, self.session, self.voters, self.limit_s, self.cookie.hex()]
+        keys = [key.hex() for key in self.keys.each]
+        fields = [
+            self.cluster.hex(),
+            self.holder,
+            self.session,
+            self.voters,
+            self.limit_s,
+            keys,
+            self.tls_files,
+        ]
         return json.dumps(fields).encode()
 
     @classmethod
     def decode(cls, line: bytes) -> Self:
-        cluster, holder, session, voters, limit_s, cookie = json.loads(line)
-        return cls(bytes.fromhex(cluster), holder, session, tuple(voters), limit_s, bytes.fromhex(cookie))
+        cluster, holder, session, voters, limit_s, hex_keys, files = json.loads(line)
+        keys = Keys(tuple(map(bytes.fromhex, hex_keys)))
+        return cls(bytes.fromhex(cluster), holder, session, tuple(voters), limit_s, keys, tuple(files))
 
 
 def main(parent: int) -> None:
@@ -69,12 +91,17 @@ def main(parent: int) -> None:
 async def testify(runtime: Runtime, testimony: Testimony) -> bool:
     """Tell all voters concurrently, because some may be down. Returns whether one confirmed that the session is closed."""
     closed = asyncio.Event()
+    try:
+        tls = TLS(*testimony.tls_files) if testimony.tls_files else None
+    except ConfigError as error:
+        log.warning("the watchdog of %s cannot connect: %s", testimony.holder, error)
+        return False
 
     async def tell(voter: str) -> None:
         while not closed.is_set():
             try:
                 async with AdminClient(
-                    runtime, voter, testimony.cookie, timeout_s=testimony.limit_s
+                    runtime, voter, testimony.keys, timeout_s=testimony.limit_s, tls=tls
                 ) as client:
                     await client.request("died", [testimony.cluster, testimony.holder, testimony.session])
                     closed.set()

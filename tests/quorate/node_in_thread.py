@@ -8,7 +8,7 @@ from typing import Any
 
 from quorate.core import Links, ProcessNode, RealNetwork, real_runtime
 
-COOKIE = "s3cret"
+COOKIE = "a cookie for tests"
 Handlers = dict[str, Callable[[Any], Awaitable[object]]]
 
 

@@ -85,7 +85,7 @@ class Job(quorate.Singleton[int]):
 
 
 def alone(name: str, applications: list[quorate.Application]) -> quorate.Node:
-    return quorate.Node(name, cookie="test", applications=applications, exports=[Job])
+    return quorate.Node(name, cookie="a cookie for tests", applications=applications, exports=[Job])
 
 
 async def a_name() -> str:

@@ -27,12 +27,12 @@ def test_a_client_uses_the_cluster_without_being_a_member(tmp_path: Path) -> Non
     async def main() -> None:
         (a,) = await names("a")
         async with node(a, [], tmp_path, exports=[Counter]) as keeper:
-            async with quorate.connect([a], cookie="test", preset="local") as client:
+            async with quorate.connect([a], cookie="a cookie for tests", preset="local") as client:
                 ref = await client.singleton(COUNTER)
                 assert [await ref.within(30).call(Counter.incr) for _ in range(3)] == [1, 2, 3]
                 assert [member.node for member in keeper.members()] == [a]
                 assert [member.node for member in client.members()] == [a]
-            async with quorate.connect([a], cookie="test", preset="local") as client:
+            async with quorate.connect([a], cookie="a cookie for tests", preset="local") as client:
                 assert await (await client.singleton(COUNTER)).call(Counter.incr) == 4
 
     run(main())
@@ -40,7 +40,7 @@ def test_a_client_uses_the_cluster_without_being_a_member(tmp_path: Path) -> Non
 
 def test_code_without_an_event_loop_calls_singletons_and_named_processes(tmp_path: Path) -> None:
     def work(cluster: list[str]) -> None:
-        with quorate.connect(cluster, cookie="test", preset="local") as client:
+        with quorate.connect(cluster, cookie="a cookie for tests", preset="local") as client:
             ref = client.singleton(COUNTER).within(30)
             assert ref.call(Counter.incr) == 1
             ref.cast(Counter.incr)
@@ -64,7 +64,7 @@ def test_code_without_an_event_loop_calls_singletons_and_named_processes(tmp_pat
 def test_a_cluster_that_does_not_answer_is_an_error_and_leaves_no_thread() -> None:
     async def main() -> None:
         (a,) = await names("a")
-        connection = quorate.connect([a], cookie="test", preset="local", ready_s=0.2)
+        connection = quorate.connect([a], cookie="a cookie for tests", preset="local", ready_s=0.2)
         with pytest.raises(quorate.NoQuorum):
             await asyncio.to_thread(connection.__enter__)
         assert connection._thread is not None and not connection._thread._thread.is_alive()
@@ -78,7 +78,7 @@ def test_a_forked_process_cannot_use_the_connection_and_leaves_it_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def work(cluster: list[str]) -> None:
-        connection = quorate.connect(cluster, cookie="test", preset="local")
+        connection = quorate.connect(cluster, cookie="a cookie for tests", preset="local")
         with connection as client:
             ref = client.singleton(COUNTER).within(30)
             with monkeypatch.context() as child:
@@ -105,7 +105,7 @@ def test_the_end_of_the_block_ends_the_calls_of_other_threads(tmp_path: Path) ->
 
     def work(cluster: list[str]) -> None:
         with ThreadPoolExecutor() as others:
-            with quorate.connect(cluster, cookie="test", preset="local") as client:
+            with quorate.connect(cluster, cookie="a cookie for tests", preset="local") as client:
                 call = others.submit(client.run, forever())
                 begun.wait()
             with pytest.raises(RuntimeError, match="outcome is unknown"):

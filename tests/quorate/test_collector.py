@@ -25,7 +25,7 @@ def own_thresholds() -> Iterator[None]:
 
 
 def node(name: str, *, tune_gc: bool = True) -> quorate.Node:
-    return quorate.Node(name, cookie="test", preset="local", tune_gc=tune_gc)
+    return quorate.Node(name, cookie="a cookie for tests", preset="local", tune_gc=tune_gc)
 
 
 def test_the_collector_is_set_from_the_first_node_that_opens_to_the_last_that_closes() -> None:
@@ -64,7 +64,9 @@ def test_a_program_can_keep_its_own_setting() -> None:
 
 
 def test_a_client_can_keep_the_setting_of_its_program() -> None:
-    assert not quorate.connect(["a@127.0.0.1:9101"], cookie="test", tune_gc=False)._make()._tune_gc
+    assert (
+        not quorate.connect(["a@127.0.0.1:9101"], cookie="a cookie for tests", tune_gc=False)._make()._tune_gc
+    )
 
 
 class Link:

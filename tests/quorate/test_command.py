@@ -342,7 +342,7 @@ def test_a_node_of_another_name_is_not_the_one_that_was_asked_for(
 def test_a_wrong_cookie_is_a_wrong_setting(
     address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("QUORATE_COOKIE", "another")
+    monkeypatch.setenv("QUORATE_COOKIE", "another cookie for tests")
     assert main(["status", "--node", address]) == USAGE
     assert "has a different cookie" in only_line(capsys.readouterr().err)
 

@@ -110,7 +110,7 @@ def test_the_worst_seed_decides(capsys: pytest.CaptureFixture[str], monkeypatch:
 def test_of_many_failures_the_later_ones_are_a_line_each(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.cli.sim_command.FAILURES_SHOWN", 1)
+    monkeypatch.setattr("quorate.cli.sim.command.FAILURES_SHOWN", 1)
     main([*CALM, "--workload", "forbidding", "--seeds", "1..3", "--jobs", "1"])
     lines = [line for line in capsys.readouterr().out.splitlines() if line.startswith("seed ")]
     assert lines == ["seed 1: invalid", "seed 2: invalid  it was done", "seed 3: invalid  it was done"]
@@ -174,7 +174,7 @@ def test_a_report_is_a_directory_with_pages_results_and_histories_that_can_be_ch
 def test_of_many_seeds_only_those_that_fail_have_a_page(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("quorate.cli.sim_command.REPORTS_FOR_ALL", 1)
+    monkeypatch.setattr("quorate.cli.sim.command.REPORTS_FOR_ALL", 1)
     main([*CALM, "--seeds", "1,2", "--jobs", "1", "--report", "out"])
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["index.html", "results.json"]
     main([*CALM, "--seeds", "1,2", "--jobs", "1", "--report", "all", "--report-all"])

@@ -45,7 +45,7 @@ class Counter(quorate.Singleton[int]):
         return self.count
 
 async def main():
-    async with quorate.Node(sys.argv[1], cookie="only-an-example", data_dir="data", exports=[Counter]) as node:
+    async with quorate.Node(sys.argv[1], cookie="only-for-an-example", data_dir="data", exports=[Counter]) as node:
         counter = await node.singleton(quorate.Name(Counter, "counter"))
         print(await counter.call(Counter.add), flush=True)
         await asyncio.sleep(60)

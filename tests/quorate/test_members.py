@@ -35,7 +35,12 @@ COUNTER = quorate.Name(Counter, "counter")
 
 def worker(cluster: list[str], **more: Any) -> quorate.Node:
     return quorate.Node(
-        "web@127.0.0.1", cookie="test", cluster=cluster, preset="local", exports=[Counter], **more
+        "web@127.0.0.1",
+        cookie="a cookie for tests",
+        cluster=cluster,
+        preset="local",
+        exports=[Counter],
+        **more,
     )
 
 
@@ -89,7 +94,7 @@ def test_nodes_hear_who_comes_changes_and_goes(tmp_path: Path) -> None:
 )
 def test_tags_that_are_none_are_refused(tags: Any) -> None:
     with pytest.raises(quorate.ConfigError, match="tag"):
-        quorate.Node("a@h:1", cookie="x", tags=tags)
+        quorate.Node("a@h:1", cookie="a cookie for tests", tags=tags)
 
 
 @pytest.mark.parametrize(
@@ -112,7 +117,7 @@ def test_tags_that_are_none_are_refused(tags: Any) -> None:
 )
 def test_roles_and_labels_that_make_no_sense_are_refused(arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(quorate.ConfigError, match=message):
-        quorate.Node("a@h:1", cookie="x", **arguments)
+        quorate.Node("a@h:1", cookie="a cookie for tests", **arguments)
 
 
 def test_a_member_says_that_it_waits_for_its_cluster() -> None:
@@ -134,7 +139,7 @@ def test_a_node_that_finds_the_cluster_by_discovery_joins_it(tmp_path: Path) -> 
         file.write_text(f"{a}\n")
         found: dict[str, Any] = {
             "discovery": SharedFile(file),
-            "cookie": "test",
+            "cookie": "a cookie for tests",
             "preset": "local",
             "exports": [Counter],
         }
@@ -157,7 +162,7 @@ def test_a_node_that_waits_for_its_cluster_says_that_the_discovery_fails() -> No
             raise OSError("the name server is asleep")
 
     async def main() -> None:
-        one = quorate.Node("w@127.0.0.1", cookie="test", preset="local", discovery=Broken())
+        one = quorate.Node("w@127.0.0.1", cookie="a cookie for tests", preset="local", discovery=Broken())
         async with one:
             with pytest.raises(quorate.NoQuorum, match="discovery failed: the name server is asleep"):
                 await one.ready(timeout_s=0.2)
@@ -168,7 +173,7 @@ def test_a_node_that_waits_for_its_cluster_says_that_the_discovery_fails() -> No
 def test_a_node_cannot_join_one_that_keeps_its_store_in_memory(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         (a,) = await names("a")
-        async with quorate.Node(a, cookie="test", preset="local"), worker([a]) as one:
+        async with quorate.Node(a, cookie="a cookie for tests", preset="local"), worker([a]) as one:
             while not caplog.messages:
                 await one.connect(a)
                 await asyncio.sleep(0)

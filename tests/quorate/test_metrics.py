@@ -85,7 +85,7 @@ def test_nothing_is_read_after_the_loop_has_ended_or_in_a_forked_process(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> NodeCollector:
-        return NodeCollector(quorate.Node("a@127.0.0.1", cookie="x"))
+        return NodeCollector(quorate.Node("a@127.0.0.1", cookie="a cookie for tests"))
 
     collector = asyncio.run(main())
     assert scraped(collector) == {"responsive": 0}

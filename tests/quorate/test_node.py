@@ -26,7 +26,7 @@ async def names(*apps: str) -> list[str]:
 def node(name: str, voters: Sequence[str] | int, folder: Path, **more: object) -> quorate.Node:
     return quorate.Node(
         name,
-        cookie="test",
+        cookie="a cookie for tests",
         voters=voters,
         data_dir=folder / name.split("@")[0],
         **{"preset": "local", **more},  # type: ignore[arg-type]
@@ -110,18 +110,18 @@ def test_a_file_as_data_directory_is_named(tmp_path: Path) -> None:
 
 def test_a_node_that_is_not_open_cannot_be_waited_for() -> None:
     with pytest.raises(RuntimeError, match="is not open"):
-        run(quorate.Node("a@127.0.0.1:1", cookie="x").failed())
+        run(quorate.Node("a@127.0.0.1:1", cookie="a cookie for tests").failed())
 
 
 def test_a_voter_without_a_data_directory_is_refused_at_once() -> None:
     with pytest.raises(quorate.ConfigError, match=r"with data_dir= .*--data-dir"):
-        quorate.Node("a@127.0.0.1:1", cookie="x", voters=["a@127.0.0.1:1", "b@127.0.0.1:2"])
+        quorate.Node("a@127.0.0.1:1", cookie="a cookie for tests", voters=["a@127.0.0.1:1", "b@127.0.0.1:2"])
 
 
 @pytest.mark.parametrize("what", ["voters", "cluster", "seeds"])
 def test_nodes_in_one_string_are_refused_with_the_list_to_use(what: str) -> None:
     with pytest.raises(quorate.ConfigError, match=rf"use {what}=\['a@h:1', 'b@h:2'\]"):
-        quorate.Node("a@h:1", cookie="x", **{what: "a@h:1, b@h:2"})  # type: ignore[arg-type]
+        quorate.Node("a@h:1", cookie="a cookie for tests", **{what: "a@h:1, b@h:2"})  # type: ignore[arg-type]
 
 
 def test_a_node_listens_at_another_host_than_that_of_its_name() -> None:
@@ -129,8 +129,8 @@ def test_a_node_listens_at_another_host_than_that_of_its_name() -> None:
         port = (await names("a"))[0].rpartition(":")[2]
         name = f"a@localhost.invalid:{port}"
         async with (
-            quorate.Node(name, cookie="test", listen_host="127.0.0.1", preset="local"),
-            AdminClient(real_runtime(), f"127.0.0.1:{port}", b"test") as client,
+            quorate.Node(name, cookie="a cookie for tests", listen_host="127.0.0.1", preset="local"),
+            AdminClient(real_runtime(), f"127.0.0.1:{port}", b"a cookie for tests") as client,
         ):
             status: Any = await client.request("status")
             assert status["name"] == name
@@ -148,7 +148,7 @@ def test_a_node_listens_at_another_host_than_that_of_its_name() -> None:
 )
 def test_voters_that_make_no_sense_are_refused(voters: list[str] | int, message: str, tmp_path: Path) -> None:
     with pytest.raises(quorate.ConfigError, match=message):
-        quorate.Node("a@127.0.0.1:1", cookie="x", voters=voters, data_dir=tmp_path)
+        quorate.Node("a@127.0.0.1:1", cookie="a cookie for tests", voters=voters, data_dir=tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -161,13 +161,13 @@ def test_voters_that_make_no_sense_are_refused(voters: list[str] | int, message:
 )
 def test_arguments_of_the_wrong_type_are_refused_in_words(wrong: dict[str, Any], message: str) -> None:
     with pytest.raises(quorate.ConfigError, match=message):
-        quorate.Node("a@127.0.0.1:1", **{"cookie": "x", **wrong})
+        quorate.Node("a@127.0.0.1:1", **{"cookie": "a cookie for tests", **wrong})
 
 
 @pytest.mark.parametrize("weight", [-1.0, 500.0, float("nan")])
 def test_a_weight_that_no_ring_takes_is_refused(weight: float) -> None:
     with pytest.raises(quorate.ConfigError, match="weight must be from 0 to 409"):
-        quorate.Node("a@127.0.0.1:1", cookie="test", weight=weight)
+        quorate.Node("a@127.0.0.1:1", cookie="a cookie for tests", weight=weight)
 
 
 async def nothing(self: quorate.Process) -> None:
@@ -177,7 +177,7 @@ async def nothing(self: quorate.Process) -> None:
 def test_a_second_open_changes_nothing() -> None:
     async def main() -> None:
         (name,) = await names("a")
-        async with quorate.Node(name, cookie="test") as node:
+        async with quorate.Node(name, cookie="a cookie for tests") as node:
             with pytest.raises(RuntimeError, match="was opened before; nothing was changed"):
                 await node.open()
             assert await node.down(node.spawn(nothing)) is not None
@@ -191,7 +191,9 @@ def test_a_frame_limit_that_is_too_small_for_the_store_is_refused(tmp_path: Path
     def made(limit_bytes: int) -> quorate.Node:
         links = LinkConfig(control_frame_limit_bytes=limit_bytes)
         voters = ["a@127.0.0.1:1", "b@127.0.0.1:2"]
-        return quorate.Node(voters[0], cookie="x", voters=voters, data_dir=tmp_path, links=links)
+        return quorate.Node(
+            voters[0], cookie="a cookie for tests", voters=voters, data_dir=tmp_path, links=links
+        )
 
     with pytest.raises(quorate.ConfigError, match=f"set it to {MESSAGE_LIMIT_BYTES} or more"):
         made(MESSAGE_LIMIT_BYTES - 1)
@@ -206,7 +208,7 @@ def test_a_peer_that_is_back_is_dialled_long_before_a_session_ends(preset: Prese
 
 def test_an_unknown_preset_is_refused() -> None:
     with pytest.raises(quorate.ConfigError, match="use local, lan or wan"):
-        quorate.Node("a@127.0.0.1:1", cookie="x", preset="fast")
+        quorate.Node("a@127.0.0.1:1", cookie="a cookie for tests", preset="fast")
 
 
 def test_a_port_in_use_leaves_the_data_directory_free(tmp_path: Path) -> None:
@@ -217,7 +219,7 @@ def test_a_port_in_use_leaves_the_data_directory_free(tmp_path: Path) -> None:
                 await node(a, [a], tmp_path).open()
             with pytest.raises(quorate.LinkError, match="the port is in use"):
                 await node(a, [a], tmp_path / "other").open()
-        async with quorate.Node(b, cookie="test", data_dir=tmp_path / "other" / "a") as another:
+        async with quorate.Node(b, cookie="a cookie for tests", data_dir=tmp_path / "other" / "a") as another:
             assert await another.store.get(b"k") is None
 
     run(main())
@@ -277,13 +279,13 @@ def test_a_node_with_a_new_data_directory_votes_again_and_repeats_no_creation(tm
 def test_a_command_line_client_is_told_where_a_name_is(tmp_path: Path) -> None:
     async def main() -> None:
         (a,) = await names("a")
-        async with quorate.Node(a, cookie="test", exports=[Counter]) as one:
+        async with quorate.Node(a, cookie="a cookie for tests", exports=[Counter]) as one:
             ref = await one.start(Counter)
             claim = await one.registry.register(
                 "jobs/daily", ref, metadata={"zone": ("eu", 1), "of": ref.pid}
             )
             await (await one.singleton(quorate.Name(Counter, "counter"))).call(Counter.incr)
-            async with AdminClient(real_runtime(), a, b"test") as client:
+            async with AdminClient(real_runtime(), a, b"a cookie for tests") as client:
                 found = await client.request("whereis", "jobs/daily")
                 metadata = {"zone": ["eu", 1], "of": repr(ref.pid)}
                 where = {"pid": str(ref.pid), "node": a, "fence": claim.fence, "metadata": metadata}
@@ -309,8 +311,8 @@ def test_a_command_line_client_finds_processes_by_names_of_the_cluster(tmp_path:
         async with (
             node(a, [a, b], tmp_path, exports=[Counter]) as one,
             node(b, [a, b], tmp_path) as two,
-            AdminClient(real_runtime(), a, b"test") as at_a,
-            AdminClient(real_runtime(), b, b"test") as at_b,
+            AdminClient(real_runtime(), a, b"a cookie for tests") as at_a,
+            AdminClient(real_runtime(), b, b"a cookie for tests") as at_b,
         ):
             ref = await one.start(Counter)
             await one.registry.register("jobs/daily", ref)
@@ -334,7 +336,7 @@ def test_a_command_line_client_can_pin_and_unpin_a_singleton_and_drain_a_node_of
 ) -> None:
     async def main() -> None:
         (a,) = await names("a")
-        async with quorate.Node(a, cookie="test", exports=[Counter]) as one:
+        async with quorate.Node(a, cookie="a cookie for tests", exports=[Counter]) as one:
             await (await one.singleton(quorate.Name(Counter, "counter"))).call(Counter.incr)
 
             def pin() -> str | None:
@@ -342,7 +344,7 @@ def test_a_command_line_client_can_pin_and_unpin_a_singleton_and_drain_a_node_of
                 assert known is not None
                 return known.pin
 
-            async with AdminClient(real_runtime(), a, b"test") as client:
+            async with AdminClient(real_runtime(), a, b"a cookie for tests") as client:
                 await client.request("move", ["counter", a])
                 assert pin() == a
                 with pytest.raises(quorate.RemoteError, match="there is no node 'z@"):

@@ -137,7 +137,9 @@ def test_if_one_node_has_another_list_of_voters_the_others_say_where_to_look(tmp
 
 def test_if_each_node_lists_only_the_other_one_they_say_what_to_do(tmp_path: Path) -> None:
     def node(name: str, cluster: list[str]) -> quorate.Node:
-        return quorate.Node(name, cookie="one", preset="local", cluster=cluster, data_dir=tmp_path / name[0])
+        return quorate.Node(
+            name, cookie="a cookie for tests", preset="local", cluster=cluster, data_dir=tmp_path / name[0]
+        )
 
     async def main() -> None:
         a, b = await names(*"ab")
@@ -157,9 +159,9 @@ def test_a_node_whose_cookie_all_others_refuse_does_not_wait_for_them() -> None:
     async def main() -> None:
         a, b, c = names_of("abc")
         async with (
-            quorate.Node(a, cookie="one", preset="local"),
-            quorate.Node(b, cookie="one", preset="local"),
-            quorate.Node(c, cookie="another", preset="local", cluster=[a, b]) as node,
+            quorate.Node(a, cookie="a cookie for tests", preset="local"),
+            quorate.Node(b, cookie="a cookie for tests", preset="local"),
+            quorate.Node(c, cookie="another cookie for tests", preset="local", cluster=[a, b]) as node,
         ):
             with pytest.raises(quorate.CookieMismatch, match="has a different cookie: give both"):
                 await node.ready(timeout_s=math.inf)

@@ -26,7 +26,7 @@ from .test_node import names, node
 
 async def incremented(name: str, **store: Any) -> tuple[int, int]:
     """Start a node with this store, increment the counter, and stop the node. Returns its value and its fence."""
-    async with quorate.Node(name, cookie="test", exports=[Counter], **store) as one:
+    async with quorate.Node(name, cookie="a cookie for tests", exports=[Counter], **store) as one:
         value = await (await one.singleton(COUNTER)).within(30).call(Counter.incr)
         status = one.singletons.status_of("counter")
         assert status is not None and status.fence is not None
@@ -112,7 +112,7 @@ def test_a_store_is_copied_only_if_it_has_the_latest_states(
 def test_a_mistyped_address_is_refused_without_its_password(
     command: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("QUORATE_COOKIE", "test")
+    monkeypatch.setenv("QUORATE_COOKIE", "a cookie for tests")
     assert main(command) == (NO_VERDICT if command[0] == "jepsen" else USAGE)
     assert "secret" not in "".join(capsys.readouterr())
 
@@ -125,8 +125,8 @@ def test_nodes_with_different_stores_say_that_they_are_two_clusters(
         a, b = await names("a", "b")
         async with (
             Members(tmp_path / "etcd", 1) as members,
-            quorate.Node(a, cookie="test", data_dir=tmp_path / "a") as one,
-            quorate.Node(b, cookie="test", store=members.address, seeds=[a]),
+            quorate.Node(a, cookie="a cookie for tests", data_dir=tmp_path / "a") as one,
+            quorate.Node(b, cookie="a cookie for tests", store=members.address, seeds=[a]),
         ):
             await until(lambda: bool(one.nodes()))
             assert f"{b} has another store than {a}" in caplog.text
@@ -149,7 +149,7 @@ def test_what_cannot_be_copied_as_a_whole_is_refused(
             etcd = members.address
             code, error = await asyncio.to_thread(copied, f"{etcd}/typo", str(tmp_path / "new"), *new)
             assert code == USAGE and "no keys" in error
-            async with quorate.Node(name, cookie="test", store=etcd) as one:
+            async with quorate.Node(name, cookie="a cookie for tests", store=etcd) as one:
                 await one.ready(timeout_s=30)
                 code, error = await asyncio.to_thread(copied, etcd, str(tmp_path / "new"), *new)
                 assert code == USAGE and "stop the nodes" in error and name in error
@@ -158,7 +158,7 @@ def test_what_cannot_be_copied_as_a_whole_is_refused(
                 assert (await asyncio.to_thread(copied, old, f"{etcd}/half"))[0] == INTERRUPTED
             code, error = await asyncio.to_thread(copied, old, f"{etcd}/half")
             assert code == USAGE and "already" in error
-            async with quorate.Node(name, cookie="test", store=f"{etcd}/half") as one:
+            async with quorate.Node(name, cookie="a cookie for tests", store=f"{etcd}/half") as one:
                 with pytest.raises(StoreError, match="interrupted"):
                     await one.store.get(b"k")
 

@@ -86,6 +86,6 @@ async def trees(node: ProcessNode) -> None:
 
 
 async def applications(node: quorate.Node) -> None:
-    quorate.Node("a@127.0.0.1:9101", cookie="x", applications=[ShopApp(), Bare()])
+    quorate.Node("a@127.0.0.1:9101", cookie="a cookie for tests", applications=[ShopApp(), Bare()])
     assert_type(await node.start_application(ShopApp()), Pid)
     assert_type(node.applications(), dict[str, Pid])

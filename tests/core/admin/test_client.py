@@ -156,7 +156,7 @@ def test_nobody_there_another_cookie_and_no_answer_are_told_apart(loop: str) -> 
             await client_of(a).connect()
         async with running(Knot(a)):
             with pytest.raises(CookieMismatch, match="has a different cookie"):
-                await client_of(a, cookie=b"wrong").connect()
+                await client_of(a, cookie=b"another cookie for tests").connect()
             with pytest.raises(HandshakeFailed, match=f"answers as {a}, but x@"):
                 await client_of("x@" + a.partition("@")[2]).connect()
         async with raw_server(b) as accepted:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.core import CookieError
-from quorate.core.authentication.cookie import COOKIE_FILE, COOKIE_VARIABLE, resolve_cookie
+from quorate.core.authentication.cookie import COOKIE_FILE, COOKIE_VARIABLE, Cookie, keys_of, resolve_cookie
 from quorate.core.runtime.real import create_private_file
 from tests.support import SeededEntropy
 
@@ -16,19 +16,19 @@ def resolve(cookie_file: Path | None = None, /, **env: str) -> bytes:
     return resolve_cookie(cookie_file=cookie_file, env=env, entropy=SeededEntropy())
 
 
-def cookie_file(path: Path, data: bytes = b"secret\n", mode: int = 0o600) -> Path:
+def cookie_file(path: Path, data: bytes = b"a secret of the tests\n", mode: int = 0o600) -> Path:
     path.write_bytes(data)
     path.chmod(mode)
     return path
 
 
 def test_a_named_file_comes_before_the_variable_and_that_before_the_home(tmp_path: Path) -> None:
-    named = cookie_file(tmp_path / "named", b" from the file \n")
-    cookie_file(tmp_path / COOKIE_FILE, b"from home")
+    named = cookie_file(tmp_path / "named", b" from the named file \n")
+    cookie_file(tmp_path / COOKIE_FILE, b"from the home directory")
     env = {COOKIE_VARIABLE: "from the variable", "HOME": str(tmp_path)}
-    assert resolve(named, **env) == b"from the file"
+    assert resolve(named, **env) == b"from the named file"
     assert resolve(None, **env) == b"from the variable"
-    assert resolve(HOME=str(tmp_path)) == b"from home"
+    assert resolve(HOME=str(tmp_path)) == b"from the home directory"
 
 
 def test_the_file_at_home_is_made_once_with_mode_0600_and_random_content(tmp_path: Path) -> None:
@@ -58,7 +58,7 @@ def test_a_file_that_others_can_use_is_refused_with_the_command_that_mends_it(
 def test_the_group_may_read_a_file_of_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kubernetes mounts secrets this way for containers that do not run as root: mode 0440, with `fsGroup`."""
     monkeypatch.setattr("quorate.core.authentication.cookie.belongs_to_root", lambda path: True)
-    assert resolve(cookie_file(tmp_path / "c", mode=0o440)) == b"secret"
+    assert resolve(cookie_file(tmp_path / "c", mode=0o440)) == b"a secret of the tests"
     for mode in (0o444, 0o460):
         (tmp_path / "c").chmod(mode)
         with pytest.raises(CookieError, match="other users can access"):
@@ -76,7 +76,7 @@ def test_a_file_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_file_that_only_its_owner_can_read_is_taken(tmp_path: Path) -> None:
-    assert resolve(cookie_file(tmp_path / "c", mode=0o400)) == b"secret"
+    assert resolve(cookie_file(tmp_path / "c", mode=0o400)) == b"a secret of the tests"
 
 
 @pytest.mark.parametrize("data", [b"", b" \n\t\n"])
@@ -125,3 +125,35 @@ def test_of_two_that_make_the_file_at_once_both_get_the_same_cookie(
     monkeypatch.setattr("quorate.core.authentication.cookie.create_private_file", slower)
     assert resolve(HOME=str(tmp_path)) == b"the faster one's"
     assert os.listdir(tmp_path) == [COOKIE_FILE]
+
+
+OLD, NEW = "the old cookie of the tests", "the new cookie of the tests"
+
+
+def test_two_cookies_come_from_a_list_from_two_lines_or_from_two_variables(tmp_path: Path) -> None:
+    both = keys_of([OLD, NEW.encode()])
+    assert both.each == (*keys_of(OLD).each, *keys_of(NEW).each)
+    assert keys_of(resolve(cookie_file(tmp_path / "c", f"{OLD} \r\n\n {NEW}\n".encode()))) == both
+    assert keys_of(resolve(QUORATE_COOKIE=OLD, QUORATE_SECOND_COOKIE=NEW)) == both
+    assert keys_of(resolve(QUORATE_COOKIE=OLD, QUORATE_SECOND_COOKIE="")) == keys_of(OLD)
+
+
+@pytest.mark.parametrize(
+    ("cookie", "why"),
+    [
+        ("x" * 15, "too short"),
+        ("s3cret" + " " * 16, "too short"),
+        ([OLD, "s3cret"], "too short"),
+        ([OLD, NEW, OLD], "at most two"),
+        ([], "empty"),
+    ],
+)
+def test_short_cookies_and_more_than_two_are_refused(cookie: Cookie, why: str) -> None:
+    with pytest.raises(CookieError, match=why):
+        keys_of(cookie)
+
+
+def test_a_key_is_derived_once_and_never_shown() -> None:
+    keys = keys_of("x" * 16)
+    assert keys_of(b"x" * 16).each[0] is keys.each[0]
+    assert repr(keys) == "Keys()"

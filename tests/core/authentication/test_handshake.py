@@ -1,9 +1,15 @@
 """The handshake accepts only peers with the cookie, and decodes nothing before they have proven it."""
 
+import hashlib
+import hmac
+import itertools
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.core import CookieError
+from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.handshake import (
     HELLO_BYTES,
     MAGIC,
@@ -23,7 +29,7 @@ from quorate.core.authentication.handshake import (
 from quorate.core.authentication.ident import IDENT_LIMIT_BYTES, Ident
 from quorate.core.values.frames import Lane
 
-COOKIE = b"open sesame"
+COOKIE = b"a cookie for tests"
 DEADLINE = 105.0
 
 
@@ -33,13 +39,13 @@ def ident(name: str, **more: object) -> Ident:
 
 
 def dialer(
-    cookie: bytes = COOKIE, nonce: bytes = b"d" * 32, lane: Lane = Lane.CONTROL, **hello: int
+    cookie: Cookie = COOKIE, nonce: bytes = b"d" * 32, lane: Lane = Lane.CONTROL, **hello: int
 ) -> DialerHandshake:
     return DialerHandshake(hello=Hello(Role.NODE, lane, nonce, **hello), cookie=cookie, deadline=DEADLINE)
 
 
 def acceptor(
-    cookie: bytes = COOKIE, nonce: bytes = b"a" * 32, mine: set[bytes] | None = None
+    cookie: Cookie = COOKIE, nonce: bytes = b"a" * 32, mine: set[bytes] | None = None
 ) -> AcceptorHandshake:
     return AcceptorHandshake(
         nonce=nonce,
@@ -94,10 +100,10 @@ def failure(events: list[Event]) -> Failed:
 @pytest.mark.parametrize("lane", list(Lane))
 def test_two_nodes_with_one_cookie_open_and_know_each_other(chunk: int, lane: Lane) -> None:
     wire = Wire(dialer(lane=lane), acceptor(), chunk).run()
-    assert wire.left_events == [Identified(ident("a@h:1")), Opened(1, b"")]
+    assert wire.left_events == [Identified(ident("a@h:1")), Opened(2, b"")]
     assert wire.right_events == [
         Identified(ident("d@h:2", token=b"t" * 16, attempt=3, lost=b"l" * 16)),
-        Opened(1, b""),
+        Opened(2, b""),
     ]
     assert wire.right.peer_hello == Hello(Role.NODE, lane, b"d" * 32)
 
@@ -110,11 +116,11 @@ def test_frames_that_come_with_the_verdict_are_handed_on() -> None:
         last = wire.right.bytes_to_send()
         if not wire.right_events:
             wire.note_left(wire.left.receive(last))
-    assert wire.left.receive(last + b"frames")[-1] == Opened(1, b"frames")
+    assert wire.left.receive(last + b"frames")[-1] == Opened(2, b"frames")
 
 
 def test_another_cookie_is_refused_and_both_sides_know_why() -> None:
-    wire = Wire(dialer(cookie=b"other"), acceptor()).run()
+    wire = Wire(dialer(cookie=b"another cookie for tests"), acceptor()).run()
     assert failure(wire.right_events).failure is Failure.WRONG_COOKIE
     assert failure(wire.left_events).failure is Failure.WRONG_COOKIE
     assert failure(wire.left_events).refusal is Refusal.WRONG_COOKIE
@@ -122,7 +128,7 @@ def test_another_cookie_is_refused_and_both_sides_know_why() -> None:
 
 def test_an_acceptor_gives_no_proof_to_whoever_has_given_none() -> None:
     """Otherwise, an attacker could make it sign hellos for use with other nodes."""
-    wire = Wire(dialer(cookie=b"other"), acceptor()).run()
+    wire = Wire(dialer(cookie=b"another cookie for tests"), acceptor()).run()
     assert len(wire.to_left) == HELLO_BYTES + 1
 
 
@@ -236,7 +242,7 @@ def test_garbage_is_known_at_its_first_wrong_byte() -> None:
     assert acceptor().receive(MAGIC[:3]) == []
 
 
-@pytest.mark.parametrize(("low", "high"), [(2, 9), (0, 0)])
+@pytest.mark.parametrize(("low", "high"), [(3, 9), (1, 1)])
 def test_a_peer_of_another_protocol_version_is_refused_and_both_know_the_versions(
     low: int, high: int
 ) -> None:
@@ -252,7 +258,7 @@ def test_a_peer_of_another_protocol_version_is_refused_and_both_know_the_version
 
 def test_a_peer_that_also_speaks_later_versions_is_met_at_ours() -> None:
     wire = Wire(dialer(version_min=1, version_max=9), acceptor()).run()
-    assert wire.right_events[-1] == Opened(1, b"")
+    assert wire.right_events[-1] == Opened(2, b"")
 
 
 @pytest.mark.parametrize(
@@ -327,5 +333,72 @@ def test_an_acceptor_that_answers_as_a_client_or_for_another_lane_is_garbage() -
 
 
 def test_an_empty_cookie_is_refused() -> None:
-    with pytest.raises(ValueError, match="empty"):
+    with pytest.raises(CookieError, match="empty"):
         dialer(cookie=b"")
+
+
+OLD, NEW, THIRD = (
+    b"the old cookie of the tests",
+    b"the new cookie of the tests",
+    b"a third cookie of the tests",
+)
+GOLDEN_IDENT = (
+    b"\x8d\xa4name\xa5a@h:1\xa8creation\x07\xa3run\xc4\x10aaaaaaaaaaaaaaaa\xa8featu"
+    b"res\x90\xadcontrol_limit\x00\xacsignal_limit\x00\xa5token\xc4\x00\xa7attempt\x00"
+    b"\xa4lost\xc4\x00\xa7cluster\xc4\x00\xa3led\xc2\xa9temporary\xc2\xa9on_demand\xc2"
+)
+HELD = [[OLD], [OLD, NEW], [NEW, OLD], [NEW], [THIRD, NEW]]
+
+
+def test_two_sides_open_exactly_if_they_share_a_cookie() -> None:
+    for left, right in itertools.product(HELD, HELD):
+        wire = Wire(dialer(left), acceptor(right)).run()
+        expected = State.OPEN if set(left) & set(right) else State.FAILED
+        assert (wire.left.state, wire.right.state) == (expected, expected), (left, right)
+
+
+@pytest.mark.parametrize("position", [0, PROOF_BYTES - 1])
+def test_a_proof_of_which_one_half_was_changed_opens_nothing(position: int) -> None:
+    left, right = dialer(), acceptor()
+    right.receive(left.bytes_to_send())
+    left.receive(right.bytes_to_send())
+    proof = bytearray(left.bytes_to_send())
+    proof[position] ^= 1
+    right.receive(bytes(proof))
+    assert failure(left.receive(right.bytes_to_send())).failure is Failure.WRONG_COOKIE
+
+
+def test_an_impostor_cannot_test_a_guess_without_scrypt() -> None:
+    left = dialer()
+    theirs = Hello(Role.NODE, Lane.CONTROL, b"x" * 32).encode()
+    signed = b"quorate 2 dialer\0" + left.bytes_to_send() + theirs
+    left.receive(theirs)
+    proof = left.bytes_to_send()
+    key = hashlib.scrypt(COOKIE, salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32)
+    assert hmac.digest(COOKIE, signed, "sha256")[:16] not in proof
+    assert hmac.digest(key, signed, "sha256")[:16] * 2 == proof
+
+
+def test_the_bytes_of_version_2_never_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If this fails, raise the version. The identity may gain fields, so a fixed one stands in for it."""
+    monkeypatch.setattr(Ident, "encode", lambda self: GOLDEN_IDENT)
+    wire = Wire(dialer([OLD, NEW]), acceptor(NEW)).run()
+    assert wire.left.ident == wire.right.ident == ident("a@h:1")
+    size = len(GOLDEN_IDENT).to_bytes(4, "big")
+    assert wire.to_right == b"".join(
+        [
+            b"QUORUM\0\2\0\2\1\1" + b"d" * 32,
+            bytes.fromhex("b4fc749302e66691e786caca2ea62cf82a71cc39e4c8827aeb1817ab77b280f0"),
+            size + GOLDEN_IDENT,
+            bytes.fromhex("c7f3b1fe9f6f4b847b88893a23b2ee168836b746d6b7e2a55e4415b177e7f320"),
+        ]
+    )
+    assert wire.to_left == b"".join(
+        [
+            b"QUORUM\0\2\0\2\1\1" + b"a" * 32,
+            b"\0" + bytes.fromhex("fd2a092deee164eb8648303b9762613d05fa01cd3e50e211d43efc81365b77b7"),
+            size + GOLDEN_IDENT,
+            bytes.fromhex("fe58ccda7f51c31471c3bd4fc0f39cfab06ce4a495e82a4ebb5e26553e6a3a8b"),
+            b"\0",
+        ]
+    )

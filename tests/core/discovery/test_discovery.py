@@ -41,13 +41,13 @@ def test_each_way_has_a_form_on_the_command_line(
 ) -> None:
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "443")
-    assert type(parse(text, name=A, cookie="secret")) is kind
+    assert type(parse(text, name=A, cookie="a cookie for tests")) is kind
 
 
 @pytest.mark.parametrize("text", ["", "files:x", "file:", "dns:nodes", "kubernetes:9101", "multicast:now"])
 def test_any_other_form_is_a_mistake(text: str) -> None:
     with pytest.raises(ConfigError):
-        parse(text, name=A, cookie="secret")
+        parse(text, name=A, cookie="a cookie for tests")
 
 
 # -- lists -----------------------------------------------------------------------------------------------------

@@ -261,7 +261,7 @@ def test_a_peer_that_is_dialled_again_and_again_on_demand_is_one_warning(
 
     async def main() -> None:
         a, b = names_of("ab")
-        knot, other = Knot(a, on_demand=True), Knot(b, cookie=b"another one")
+        knot, other = Knot(a, on_demand=True), Knot(b, cookie=b"another cookie for tests")
         async with running(knot):
             async with running(other):
                 for _ in range(3):

@@ -34,7 +34,7 @@ KIB, MIB = 1024, 1024 * 1024
 def test_another_cookie_is_refused_and_the_dialer_is_told_what_to_do(loop: str) -> None:
     async def main() -> None:
         a, b = names_of("ab")
-        left, right = Knot(a), Knot(b, seeds=[a], cookie=b"another")
+        left, right = Knot(a), Knot(b, seeds=[a], cookie=b"another cookie for tests")
         async with running(left, right):
             await until(lambda: left.refused("wrong_cookie") >= 2)
             await until(lambda: right.problem_with(a) is not None)
@@ -70,7 +70,7 @@ def test_a_peer_of_another_protocol_version_is_refused_and_learns_ours() -> None
         knot = Knot(a)
         async with running(knot):
             stranger = await raw_dial(a)
-            stranger.write(Hello(Role.NODE, Lane.CONTROL, b"n" * 32, version_min=2, version_max=3).encode())
+            stranger.write(Hello(Role.NODE, Lane.CONTROL, b"n" * 32, version_min=3, version_max=4).encode())
             assert len(await stranger.until(HELLO_BYTES)) == HELLO_BYTES
             await stranger.until_over()
             assert knot.refused("version") == 1
@@ -92,7 +92,7 @@ def test_a_node_that_dials_another_protocol_version_says_which_two_they_are() ->
                 await until(lambda: knot.problem_with(a) is not None)
                 problem = knot.problem_with(a)
                 assert isinstance(problem, VersionMismatch)
-                assert "versions 7 to 9, this side 1 to 1" in str(problem)
+                assert "versions 7 to 9, this side 2 to 2" in str(problem)
 
     run_on("asyncio", main())
 

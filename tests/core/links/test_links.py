@@ -403,22 +403,6 @@ def test_white_space_around_a_cookie_does_not_count() -> None:
     run_on("asyncio", main())
 
 
-@pytest.mark.parametrize(
-    ("host", "cookie", "warned"),
-    [("10.0.0.1", b"short", True), ("10.0.0.1", b"sixteen bytes ok", False), ("127.0.0.1", b"short", False)],
-)
-def test_a_cookie_that_can_be_guessed_is_warned_of_where_others_can_listen(
-    host: str, cookie: bytes, warned: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def main() -> None:
-        knot = Knot(f"a@{host}:{free_port()}", cookie=cookie, config=LinkConfig(listen_host="127.0.0.1"))
-        async with running(knot):
-            pass
-
-    run_on("asyncio", main())
-    assert ("the cookie has only 5 bytes" in caplog.text) is warned
-
-
 def test_the_cookie_is_not_in_what_is_shown_of_a_link_s_endpoint() -> None:
     assert "cookie of the tests" not in repr(Knot("a@127.0.0.1:9101").links._endpoint)
 

@@ -584,7 +584,9 @@ def test_process_info_tells_where_a_process_waits_and_what_it_handles(play: Play
 
 def test_a_node_of_a_cluster_takes_limits_for_its_processes() -> None:
     limit = MailboxLimit(3, "drop")
-    node = quorate.Node("a@127.0.0.1:9101", cookie="x", processes=ProcessConfig(mailbox=limit))
+    node = quorate.Node(
+        "a@127.0.0.1:9101", cookie="a cookie for tests", processes=ProcessConfig(mailbox=limit)
+    )
     assert node._config.mailbox == limit
 
 

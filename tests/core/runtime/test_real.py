@@ -19,6 +19,7 @@ import pytest
 import uvloop
 
 from quorate.core.runtime import real, real_disk
+from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import (
     RealClock,
     RealEntropy,
@@ -231,7 +232,9 @@ def test_a_tls_context_is_demanded_by_whoever_listens(runner: Runner) -> None:
         network = RealNetwork()
         served = EchoServer()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        server = await network.create_server(lambda: served, "127.0.0.1", 0, ssl_context=context)
+        server = await network.create_server(
+            lambda: served, "127.0.0.1", 0, tls=ServerTLS(lambda: context, 8, 5.0, lambda *_: None)
+        )
         client = Echo()
         transport = await network.create_connection(lambda: client, "127.0.0.1", server.port())
         transport.write(b"plain text is no handshake")
@@ -517,6 +520,7 @@ def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
 
 HOLDER = """
 import sys
+from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealDisk
 lock = RealDisk(sys.argv[1]).lock()
 print("held", flush=True)
@@ -592,6 +596,7 @@ def test_with_no_descriptor_left_the_disk_works_by_its_reserve_and_then_waits(
 FORKING = """
 import asyncio, os, sys
 import uvloop
+from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealDisk, RealNetwork
 
 async def main(directory, port):

@@ -11,6 +11,7 @@ from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedCo
 from rich.table import Table
 from rich.text import Text
 
+from quorate.cli.output import console
 from quorate.core import Clock
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
@@ -18,8 +19,6 @@ from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import Tally
 from quorate.jepsen_like.runs.results import Result
 from quorate.jepsen_like.verdict import Verdict
-
-from .output import console
 
 LINE_S = 10.0  # between two lines of progress, if there is no terminal
 PROBLEMS_SHOWN = 3  # of each verdict

@@ -15,6 +15,8 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
+from quorate.cli.failures import INTERRUPTED, CommandFailed
+from quorate.cli.output import print_json
 from quorate.core import ConfigError, RealClock
 from quorate.core.runtime.real import read_file, write_file
 from quorate.jepsen_like.nemesis import describe
@@ -25,9 +27,7 @@ from quorate.jepsen_like.runs.results import Keep, Result, Which
 from quorate.jepsen_like.runs.runner import WARM_UP_S, RunSpec
 from quorate.jepsen_like.runs.shrink import ShrinkStep, Shrunk, in_words, shrink_run
 
-from .failures import INTERRUPTED, CommandFailed
-from .output import print_json
-from .sim_output import FAILURES_SHOWN, Progressing, indented, people_console, print_failure, print_sum
+from .output import FAILURES_SHOWN, Progressing, indented, people_console, print_failure, print_sum
 
 REPORTS_FOR_ALL = 10  # up to this number of seeds, valid ones get a page too
 SHRUNK_SEEDS = 3  # failing seeds to reduce, the lowest first

@@ -1,0 +1,1 @@
+"""`quorate jepsen sim`: runs campaigns, and prints them."""
