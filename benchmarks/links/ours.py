@@ -94,7 +94,7 @@ class NodeClient:
 
 
 def make_certificates(folder: str) -> None:
-    command = [sys.executable, "-m", "quorate", "certs", "make", "--dir", folder, "client", "server"]
+    command = [sys.executable, "-m", "quorate", "certs", "make", "--dir", folder, "*@127.0.0.1"]
     subprocess.run(command, check=True, capture_output=True, text=True)
 
 
@@ -102,7 +102,9 @@ def _node(app: str, address: str, certificates: str | None) -> quorate.Node:
     options: dict[str, Any] = {}
     if certificates is not None:
         folder = Path(certificates)
-        options["tls"] = quorate.TLS(folder / f"{app}.pem", folder / f"{app}.key", folder / "ca.pem")
+        options["tls"] = quorate.TLS(
+            folder / "_@127.0.0.1.pem", folder / "_@127.0.0.1.key", folder / "ca.pem"
+        )
     return quorate.Node(f"{app}@{address}", cookie=COOKIE, exports=[Echo, sink], **options)
 
 
