@@ -16,6 +16,7 @@ from quorate.core.values.record import record
 from .fragments import SLOTS, announcement, cut
 
 BATCH_SIGNALS = 256  # at most, because the receiver handles a batch without a pause
+_SIGNALS = Channel.SIGNALS.value
 _HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
 
 
@@ -68,7 +69,7 @@ class SendQueue:
         self._frame_bytes = FRAME_BYTES
         self._weight = FRAME_BYTES // BATCH_SIGNALS  # each signal takes that much more room in a batch
         self._batch: list[bytes] = []  # the end of the line
-        self._room = -1  # in the batch
+        self._room = FRAME_BYTES  # in the batch
         self._line: deque[Frame | _Flow] = deque()  # a flow stands here first, so that it overtakes nothing
         self._line_bytes = 0
         self._flows: dict[int, dict[int | None, _Flow]] = {}  # by sender and receiver
@@ -84,7 +85,7 @@ class SendQueue:
     def set_sizes(self, frame_bytes: int, batch_signals: int) -> None:
         """Make smaller batches and fragments from now on, or the usual ones again."""
         self._seal()
-        self._frame_bytes = min(frame_bytes, FRAME_BYTES)
+        self._frame_bytes = self._room = min(frame_bytes, FRAME_BYTES)
         self._weight = -(-self._frame_bytes // min(batch_signals, BATCH_SIGNALS))
 
     # -- adding --------------------------------------------------------------------------------------------
@@ -115,7 +116,6 @@ class SendQueue:
     def _add_small(self, signal: Outgoing) -> None:
         if signal.size > self._room or signal.alone:
             self._seal()
-            self._room = self._frame_bytes
         self._room -= signal.size + self._weight
         self._batch.append(signal.payload)
         if signal.alone:
@@ -126,8 +126,7 @@ class SendQueue:
             frame = _batched(self._batch)
             self._line.append(frame)
             self._line_bytes += frame.size
-            self._batch = []
-        self._room = -1
+            self._batch, self._room = [], self._frame_bytes
 
     def _line_up(self, flow: _Flow) -> None:
         self._seal()
@@ -141,8 +140,6 @@ class SendQueue:
 
     @property
     def line_bytes(self) -> int:
-        if not self._batch:
-            return self._line_bytes
         return self._line_bytes + self._frame_bytes - self._room - self._weight * len(self._batch)
 
     def backlog(self, sender: int, receiver: int | None, *, first: bool = True) -> int:
@@ -162,6 +159,14 @@ class SendQueue:
         return flows is not None and (receiver is None or None in flows or receiver in flows)
 
     # -- taking --------------------------------------------------------------------------------------------
+
+    def only_frame(self) -> Frame | None:
+        """A faster `next_frame` for the usual case, in which one batch is all that waits. Otherwise, it returns None."""
+        batch = self._batch
+        if not batch or self._line or self._flows:
+            return None
+        self._batch, self._room = [], self._frame_bytes
+        return _batched(batch)
 
     def next_frame(self) -> Frame | None:
         """Remove and return the next frame; None if nothing waits."""
@@ -248,4 +253,4 @@ class SendQueue:
 def _batched(payloads: list[bytes]) -> Frame:
     """A frame with one signal, or with a msgpack array of several."""
     data = payloads[0] if len(payloads) == 1 else b"".join([b"\xdc%b" % len(payloads).to_bytes(2), *payloads])
-    return Frame(Channel.SIGNALS, [data], len(data), len(payloads))
+    return Frame(_SIGNALS, [data], len(data), len(payloads))

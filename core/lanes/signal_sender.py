@@ -104,6 +104,9 @@ class SignalSender:
         when_full: WhenFull = WhenFull.WAIT,
     ) -> bool:
         if self._quick and not attachments and self._queue.join_batch(payload, sender):
+            if not self._scheduled:
+                self._scheduled = True
+                self._loop.call_soon(self._turn, context=self._context)
             return False
         size = len(payload) + sum(map(len, attachments)) if attachments else len(payload)
         return self.send(Outgoing(payload, size, sender, receiver, attachments), when_full)
@@ -169,7 +172,14 @@ class SignalSender:
 
     def _turn(self) -> None:
         self._scheduled = False
-        self.write()
+        outlet = self._outlet
+        if outlet.paused or self._waiting or self._throttle or (frame := self._queue.only_frame()) is None:
+            self.write()
+        else:
+            self.counters.messages_sent += frame.signals
+            self.completed += 1
+            outlet.put(frame.channel, frame.pieces, frame.size)
+            outlet.flush()
 
     def write(self) -> None:
         """Write what the connection and the rate allow, and wake the senders that have room again."""

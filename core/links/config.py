@@ -32,7 +32,7 @@ class LinkConfig:
     client_idle_s: float = 60.0  # without a request, before a command-line client is disconnected
     skew_limit_s: float = 1.0  # by which the wall clock of a peer may differ, before a warning is logged
     control_frame_limit_bytes: int = 4 * MIB  # voters need more than 3 MiB
-    message_limit_bytes: int = 1024 * MIB  # of a message between processes; the lower one of two nodes counts
+    message_limit_bytes: int = 1025 * MIB  # 1 GiB and its envelope; the lower one of two nodes counts
     control_buffer_bytes: int = 16 * MIB  # send queue of the control lane; if it is full, frames are dropped
     high_water_bytes: int = 4 * MIB  # in the send queue of the signal lane, from which on senders wait ...
     low_water_bytes: int = 1 * MIB  # ... until it is down to this

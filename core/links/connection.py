@@ -307,10 +307,9 @@ class Connection(asyncio.Protocol):
         self._flushing = False
         if self._out:
             self._seal()
-        while self._chunks and not self.paused and self._transport is not None:
-            if self._transport.is_closing():
-                return
-            self._write(self._chunks.popleft())
+        chunks, transport = self._chunks, self._transport
+        while chunks and not self.paused and transport is not None and not transport.is_closing():
+            self._write(chunks.popleft())
 
     def _seal(self) -> None:
         """Join the queued frames into one chunk, so that a million small frames do not wait as two million objects."""
