@@ -54,6 +54,7 @@ from .errors import (
     TLSMismatch,
     TooLarge,
     TooManyChildren,
+    TooManyProcesses,
     VersionMismatch,
 )
 from .lanes.rate import Rate
@@ -252,6 +253,7 @@ __all__ = [
     "Timer",
     "TooLarge",
     "TooManyChildren",
+    "TooManyProcesses",
     "TraceEvent",
     "VersionMismatch",
     "WhenFull",

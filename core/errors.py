@@ -17,6 +17,7 @@ QuorateError
 │   ├── CallCycle           the call would have waited for itself; nothing happened
 │   ├── NotCallable         there is no such public method; nothing happened
 │   ├── MailboxFull         (also a Busy) the callee's mailbox is full; nothing happened
+│   ├── TooManyProcesses    (also a Busy) the other node starts no more processes for this one; nothing happened
 │   ├── RemoteError         the method raised; carries type, message and traceback text
 │   ├── ResultLost          the call was carried out, but its result cannot be sent between the nodes
 │   ├── HandlerExists       the event manager already has a handler with that id; nothing happened
@@ -125,6 +126,10 @@ class NotCallable(CallError):
 
 class MailboxFull(Busy, CallError):
     """The mailbox of the process is full. Nothing happened: wait and call again."""
+
+
+class TooManyProcesses(Busy, CallError):
+    """The other node runs as many processes for this one as it allows. Nothing was started: wait and try again."""
 
 
 class RemoteError(CallError):

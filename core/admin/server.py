@@ -142,6 +142,9 @@ class AdminSession:
         if len(self._tasks) >= _REQUESTS_LIMIT:
             self.close(f"the client sent more than {_REQUESTS_LIMIT} requests at the same time")
             return
+        if connection.queued_bytes > self._endpoint.config.control_buffer_bytes:
+            self.close("the client keeps asking, but does not read the replies")
+            return
         self._stop_idle()
         task = asyncio.get_running_loop().create_task(
             self._answer(number, op, args), name=f"quorate admin {op[:40]}"

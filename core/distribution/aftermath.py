@@ -1,13 +1,14 @@
-"""Keeps the events of each peer in order while the loss of its previous link is still being reported.
+"""Keeps the events of each peer in order while one of them takes several turns of the event loop.
 
-Thousands of processes may have to be notified of a lost link, so that takes many turns of the event loop. What happens to
-the same peer meanwhile has to wait: a new link, and the signals that arrive over it.
+Thousands of processes may have to be notified of a lost link, and a batch may have hundreds of slow signals. What happens to
+the same peer meanwhile has to wait: a new link, and the signals that arrive. The link stops reading when a frame has to wait.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from quorate.core.lanes.fragments import size_of
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -17,6 +18,7 @@ log = SafeLogger("quorate.process")
 HELD_LIMIT_BYTES = 64 * 1024 * 1024  # of frames that wait, for each peer
 
 Event = Callable[[], Iterator[None] | None]  # an event with many steps returns them
+Receive = Callable[[Peer, bytes], Iterator[None] | None]
 
 
 class Aftermath:
@@ -24,10 +26,10 @@ class Aftermath:
 
     __slots__ = ("events", "held_bytes", "lane")
 
-    def __init__(self) -> None:
+    def __init__(self, lane: SignalLane | None) -> None:
         self.events: deque[Event] = deque()
         self.held_bytes = 0  # of frames among the events
-        self.lane: SignalLane | None = None  # of the newest link
+        self.lane = lane  # of the newest link
 
 
 class Aftermaths:
@@ -53,37 +55,42 @@ class Aftermaths:
             return
         steps = event()
         if steps is not None:
-            self._waiting[name] = Aftermath()
-            self._in_slices(self._follow(name, steps))
+            self.begin(name, steps, None)
 
-    def hold(self, peer: Peer, frame: bytes, receive: Callable[[Peer, bytes], None]) -> None:
+    def begin(self, name: str, steps: Iterator[None], lane: SignalLane | None) -> None:
+        """Take the remaining steps of an event in slices. No other event of this peer may be waiting."""
+        self._waiting[name] = Aftermath(lane)
+        self._in_slices(self._follow(name, steps))
+
+    def hold(self, peer: Peer, frame: bytes, receive: Receive) -> None:
         """Keep a frame, which `receive` handles in its turn. If there are too many, the link is closed."""
         aftermath = self._waiting[peer.name]
+        if aftermath.lane is not None:
+            if aftermath.held_bytes > HELD_LIMIT_BYTES:
+                aftermath.lane.fail(
+                    "the peer sent too much data while this node was still handling its earlier links"
+                )
+                return
+            aftermath.lane.hold_incoming(True)
         aftermath.events.append(partial(self._receive, aftermath, peer, frame, receive))
-        aftermath.held_bytes += len(frame)
-        if aftermath.held_bytes > HELD_LIMIT_BYTES and aftermath.lane is not None:
-            aftermath.lane.fail(
-                "the peer sent too much data while this node was still handling the loss of the previous link"
-            )
+        aftermath.held_bytes += size_of(frame)
 
     @staticmethod
-    def _receive(
-        aftermath: Aftermath, peer: Peer, frame: bytes, receive: Callable[[Peer, bytes], None]
-    ) -> None:
-        aftermath.held_bytes -= len(frame)
-        receive(peer, frame)
+    def _receive(aftermath: Aftermath, peer: Peer, frame: bytes, receive: Receive) -> Iterator[None] | None:
+        aftermath.held_bytes -= size_of(frame)
+        return receive(peer, frame)
 
     def _follow(self, name: str, steps: Iterator[None]) -> Iterator[None]:
         """Take these steps, then handle the events that have waited for them."""
-        yield from steps
-        events = self._waiting[name].events
-        while events:
+        aftermath = self._waiting[name]
+        aftermath.events.appendleft(lambda: steps)
+        while aftermath.events:
             try:
-                more = events.popleft()()
+                yield from aftermath.events.popleft()() or ()
             except Exception:  # as `Links` does for exceptions of its listener
                 log.exception("bug in quorate: a frame from %s could not be handled", name)
-                more = None
-            if more is not None:
-                yield from more
-            yield
+            if aftermath.events:
+                yield
         del self._waiting[name]
+        if aftermath.lane is not None:
+            aftermath.lane.hold_incoming(False)

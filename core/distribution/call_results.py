@@ -15,12 +15,13 @@ from quorate.core.errors import (
     RemoteError,
     ResultLost,
     TooLarge,
+    TooManyProcesses,
 )
 from quorate.core.values.codec import Codec
 from quorate.core.values.pid import Pid
 from quorate.core.values.text import exception_parts
 
-VALUE, RAISED, NO_PROCESS, NOT_CALLABLE, CYCLE, EXITED, NODE_DOWN, EXCEPTION, FULL, LOST = range(10)
+VALUE, RAISED, NO_PROCESS, NOT_CALLABLE, CYCLE, EXITED, NODE_DOWN, EXCEPTION, FULL, LOST, TOO_MANY = range(11)
 _BUILTINS: dict[str, type[Exception]] = {
     kind.__name__: kind
     for kind in (
@@ -43,6 +44,7 @@ _TEXTS: dict[int, type[CallError]] = {
     NODE_DOWN: NodeDown,
     FULL: MailboxFull,
     LOST: ResultLost,
+    TOO_MANY: TooManyProcesses,
 }
 
 
@@ -124,6 +126,6 @@ def decode_result(codec: Codec, kind: int, body: bytes) -> tuple[Any, Exception 
             return None, value
         case 7, [str(name), [*args], str(type_name), str(text), str(trace)]:
             return None, _rebuild_exception(name, args, [type_name, text, trace])
-        case ((2 | 3 | 6 | 8 | 9), str(text)):
+        case ((2 | 3 | 6 | 8 | 9 | 10), str(text)):
             return None, _TEXTS[kind](text)
     raise DecodeError(f"invalid reply of kind {kind}")

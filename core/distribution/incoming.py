@@ -4,17 +4,20 @@ Invalid data from a peer never raises an exception out of this module: it closes
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
+from itertools import repeat
 from typing import Any, Protocol
 
-from quorate.core.errors import Busy, CallError, DecodeError, NotCallable, RemoteError, ResultLost
+from quorate.core.errors import Busy, CallCycle, CallError, DecodeError, NotCallable, RemoteError, ResultLost
+from quorate.core.lanes.fragments import Attached
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.values.pid import NOPROC, Alias, Down, Pid
+from quorate.core.runtime.slices import SLICE_S, URGENT
+from quorate.core.scheduling.call_context import check_cycle
+from quorate.core.values.pid import NOCONNECTION, NOPROC, Alias, Down, Pid
 from quorate.core.values.text import exception_parts
 
 from . import signals
@@ -22,12 +25,11 @@ from .call_results import decode_reason, decode_result
 from .peer_state import PeerState
 from .pending_calls import PendingCalls
 from .remote_reply import RemoteReply
-from .signals import REPLY, SEND, Undecodable
-
-log = SafeLogger("quorate.process")
+from .signals import CALL, LARGE_BYTES, REFUSED, REPLY, SEND, Undecodable
 
 Starter = Callable[[str, tuple[Any, ...], dict[str, Any]], Pid | Awaitable[Pid]]
 ENDED_LIMIT = 10_000  # dead processes of other nodes that are remembered
+_UNTIMED_CALLS = 16  # between two readings of the clock
 
 
 class Peers(Protocol):
@@ -40,8 +42,6 @@ class Peers(Protocol):
 
     def lane_to(self, node: str, creation: int) -> SignalLane | None: ...
 
-    def exit(self, source: Pid, target: Pid, reason: object, *, linked: bool) -> None: ...
-
 
 class Incoming:
     """See the module. Each node has one."""
@@ -53,16 +53,43 @@ class Incoming:
         self._remote = remote
         self._kernel = remote.kernel
         self._codec = remote.kernel.codec
+        self._log = remote.kernel.limited_log
+        self._size_bytes = 0  # of the signal that is being handled, if it is large
         self._calls = remote.calls
         self._lane_to = remote.lane_to
         self._starting: set[asyncio.Task[None]] = set()  # for supervisors that other nodes are starting here
 
-    def handle(self, peer: PeerState, frame: bytes) -> None:
-        """Handle the signals in a frame, as long as the link lasts."""
+    def handle(self, peer: PeerState, frame: bytes) -> Iterator[None] | None:
+        """Handle the signals in a frame, as long as the link lasts. If that takes long, returns the rest as steps for `in_slices`."""
         try:
-            for signal in signals.decode(self._codec, frame):
+            batch = iter(signals.decode(self._codec, frame))
+            if (len(frame) >= LARGE_BYTES or type(frame) is Attached) and (
+                sizes := signals.large_sizes(frame)
+            ):
+                batch = self._weighed(batch, sizes)
+        except DecodeError as error:
+            self._invalid(peer, error)
+            return None
+        return None if self._handle_some(peer, batch) else self._handle_rest(peer, batch)
+
+    def _weighed(self, batch: Iterator[Any], sizes: list[int]) -> Iterator[Any]:
+        for signal, self._size_bytes in zip(batch, sizes, strict=False):
+            yield signal
+
+    def _handle_rest(self, peer: PeerState, batch: Iterator[Any]) -> Iterator[None]:
+        while True:
+            yield from repeat(None, self._kernel.config.slice_messages)  # ends this turn
+            if self._handle_some(peer, batch):
+                return
+
+    def _handle_some(self, peer: PeerState, batch: Iterator[Any]) -> bool:
+        """Handle signals for some milliseconds. Returns whether the batch is done."""
+        calls, ends_at = 0, 0.0
+        self._size_bytes = 0
+        try:
+            for signal in batch:
                 if peer.over:
-                    return
+                    break
                 if type(signal) is list and len(signal) == 4:  # the most frequent ones need fewer checks
                     op, number, creation, value = signal
                     if type(number) is int and creation == self._kernel.creation:
@@ -74,9 +101,18 @@ class Incoming:
                             continue
                 if (fields := signals.fields_of(signal)) is not None:
                     _HANDLERS[signal[0]](self, peer, *fields)
+                if signal[0] != CALL or not (calls := calls + 1) % _UNTIMED_CALLS:
+                    now = self._kernel.clock.monotonic()
+                    ends_at = ends_at or now + URGENT * SLICE_S
+                    if now > ends_at:
+                        return peer.over
         except DecodeError as error:
-            log.error("%s sent an invalid signal, so the link is closed: %s", peer.name, error)
-            peer.lane.fail(f"the peer sent an invalid signal: {error}")
+            self._invalid(peer, error)
+        return True
+
+    def _invalid(self, peer: PeerState, error: DecodeError) -> None:
+        self._log.error("%s sent an invalid signal, so the link is closed: %.1000s", peer.name, error)
+        peer.lane.fail(f"the peer sent an invalid signal: {error}")
 
     def _cell(self, serial: int, creation: int) -> Cell | None:
         return self._kernel.cells.get(serial) if creation == self._kernel.creation else None
@@ -91,15 +127,13 @@ class Incoming:
 
     def _on_send_alias(self, peer: PeerState, number: int, creation: int, message: object) -> None:
         alias = Alias(self._kernel.name, creation, number)
-        if not self._kernel.names.has_alias(alias):
+        names = self._kernel.names
+        if not names.has_alias(alias):
             return
-        if type(message) is Undecodable:
-            self._drop(peer, message)
-            return
-        try:
-            self._kernel.send(alias, message)
-        except Busy:
-            self.dropped_messages += 1
+        if number in names.priority and type(message) is not Undecodable:
+            names.by_alias[number].accept_first(message)
+        else:
+            self._deliver(peer, names.by_alias[number], message)
 
     def _deliver(self, peer: PeerState, cell: Cell | None, message: object) -> None:
         """Deliver a message. If the mailbox is full, drop it, because its sender cannot be notified."""
@@ -109,14 +143,17 @@ class Incoming:
             self._drop(peer, message)
             return
         try:
-            cell.accept(message)
+            if self._size_bytes:
+                cell.accept_large(message, self._size_bytes)
+            else:
+                cell.accept(message)
         except Busy:
             self.dropped_messages += 1
 
     def _drop(self, peer: PeerState, message: Undecodable) -> None:
         self.dropped_messages += 1
-        log.warning(
-            "a message from %s was dropped because it cannot be decoded: %s", peer.name, message.error
+        self._log.warning(
+            "a message from %s was dropped because it cannot be decoded: %.1000s", peer.name, message.error
         )
 
     # -- calls ---------------------------------------------------------------------------------------------
@@ -147,8 +184,8 @@ class Incoming:
         try:
             request = Request(method, *signals.arguments(args, kwargs), reply, chain)
         except DecodeError as error:
-            log.warning(
-                "a call of %.100s from %s was refused because its arguments cannot be decoded: %s",
+            self._log.warning(
+                "a call of %.100s from %s was refused because its arguments cannot be decoded: %.1000s",
                 method,
                 peer.name,
                 error,
@@ -159,10 +196,18 @@ class Incoming:
                 )
             return
         try:
-            if cell is None or chain:
-                kernel.request(name or Pid(kernel.name, creation, to), request)
+            if cell is None:  # it may be for a service of the node, such as the start of a task
+                with kernel.quota.charging(peer.name):
+                    kernel.request(name or Pid(kernel.name, creation, to), request)
+                return
+            if chain:
+                check_cycle(chain, cell.pid)
+            if self._size_bytes:
+                cell.accept_large(request, self._size_bytes)
             else:
                 cell.accept(request)
+        except CallCycle as cycle:
+            request.fail(cycle)
         except Busy:
             self.dropped_messages += 1
 
@@ -171,7 +216,8 @@ class Incoming:
     ) -> None:
         reply = RemoteReply(self._codec, self._lane_to, peer.name, reply_creation, reply_id, 0, -reply_id)
         try:
-            started = self._remote.start_exported(name, *signals.arguments(args, kwargs))
+            with self._kernel.quota.charging(peer.name):
+                started = self._remote.start_exported(name, *signals.arguments(args, kwargs))
         except Exception as error:  # noqa: BLE001 -- an __init__ may raise anything, and the caller gets it
             reply.fail(error if isinstance(error, CallError) else RemoteError(*exception_parts(error)))
             return
@@ -227,14 +273,14 @@ class Incoming:
     def _on_exit(
         self, peer: PeerState, source: int, to: int, creation: int, linked: int, body: bytes
     ) -> None:
-        if linked and (to, source) in peer.links:
+        if linked and (to, source) in peer.links and body != REFUSED:
             self._note_ended(peer.pid(source))
         cell = self._cell(to, creation)
         if cell is None:
             return
         if linked:
             peer.links.pop((to, source), None)
-        reason = decode_reason(self._codec, body)
+        reason = self._reason(peer, body)
         self._kernel.signal(self._kernel.emit_exit, peer.pid(source), cell.pid, reason, bool(linked))
 
     def _on_link(self, peer: PeerState, source: int, to: int, creation: int) -> None:
@@ -243,13 +289,18 @@ class Incoming:
             return  # it crossed this node's UNLINK, which removes the link there
         cell = self._cell(to, creation)
         if cell is None:
-            self._remote.exit(Pid(self._kernel.name, creation, to), peer.pid(source), NOPROC, linked=True)
+            peer.post(to, source, [signals.EXIT, to, source, peer.creation, 1, self._codec.encode(NOPROC)])
+            return
+        if len(peer.links) >= self._kernel.config.peer_links and pair not in peer.links:
+            self._over_limit(peer, "link", "peer_links")
+            peer.post(to, source, [signals.EXIT, to, source, peer.creation, 1, REFUSED])
             return
         peer.links[pair] = None
         self._kernel.add_link(cell, peer.pid(source))
 
     def _on_unlink(self, peer: PeerState, source: int, to: int, creation: int, number: int) -> None:
-        peer.links.pop((to, source), None)
+        if creation == self._kernel.creation:
+            peer.links.pop((to, source), None)
         cell = self._cell(to, creation)
         if cell is not None and cell.links is not None:
             cell.links.pop(peer.pid(source), None)
@@ -260,9 +311,14 @@ class Incoming:
             del peer.unlinking[to, source]
 
     def _on_monitor(self, peer: PeerState, number: int, to: int, creation: int) -> None:
+        self._on_demonitor(peer, number)  # a repeated number replaces the earlier monitor
         cell = self._cell(to, creation)
         if cell is None:
             peer.post(to, None, [signals.GONE, number, self._codec.encode(NOPROC)])
+            return
+        if len(peer.monitored_by) >= self._kernel.config.peer_monitors:
+            self._over_limit(peer, "monitor", "peer_monitors")
+            peer.post(to, None, [signals.GONE, number, REFUSED])
             return
         peer.monitored_by[number] = cell
         self._kernel.add_monitor(cell, peer.monitor_ref(number), partial(self._tell_gone, peer, number))
@@ -280,9 +336,30 @@ class Incoming:
         known = peer.monitors.pop(number, None)
         if known is not None:
             ref, target, on_down, _ = known
-            if target.creation == peer.creation:  # otherwise, another start of its node has replied
+            if (
+                target.creation == peer.creation and body != REFUSED
+            ):  # another start of its node proves nothing
                 self._note_ended(target)
-            self._kernel.signal(on_down, Down(ref, target, decode_reason(self._codec, body)))
+            self._kernel.signal(on_down, Down(ref, target, self._reason(peer, body)))
+
+    def _over_limit(self, peer: PeerState, what: str, setting: str) -> None:
+        self._log.warning(
+            "a %s from %s was refused, because that node has reached the limit of %d (ProcessConfig.%s)",
+            what,
+            peer.name,
+            getattr(self._kernel.config, setting),
+            setting,
+        )
+
+    def _reason(self, peer: PeerState, body: bytes) -> object:
+        """A refusal becomes "noconnection", the one reason that does not claim that the process is dead."""
+        if body != REFUSED:
+            return decode_reason(self._codec, body)
+        self._log.warning(
+            '%s refused a link or monitor, which therefore gets "noconnection". Raise ProcessConfig.peer_links or peer_monitors there',
+            peer.name,
+        )
+        return NOCONNECTION
 
     def _note_ended(self, target: Pid) -> None:
         self.ended[target] = None

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from quorate.core.errors import EncodeError, LinkError, NodeDown, NotConnected
-from quorate.core.lanes.signal_lane import SignalLane
+from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Caller, DownCallback, Origin, PendingCall, Request, no_process
 from quorate.core.processes.kernel import Kernel
@@ -37,6 +37,8 @@ from .pending_calls import PendingCalls
 from .remote_reply import RemoteReply
 from .signals import CALL, SEND
 
+REPLY_DIALS_LIMIT = 128  # nodes that are being dialled only because a peer wants replies sent there
+
 
 class RemoteProcesses:
     """The implementation of `Remote`. Each node has one."""
@@ -49,6 +51,7 @@ class RemoteProcesses:
         self.forbidden: Callable[[str], LinkError | None] = lambda _: None  # see `Links.forbidden`
         self.peers: dict[str, PeerState] = {}
         self.calls = PendingCalls(entropy)
+        self._reply_dials: list[PeerState] = []
         self._aftermaths = Aftermaths(lambda steps: self.kernel.in_slices(steps))
 
     def open(self, kernel: Kernel, start_exported: Starter) -> None:
@@ -85,8 +88,8 @@ class RemoteProcesses:
         """Handle a frame from a peer. An invalid frame closes the link."""
         if peer.name in self._aftermaths:
             self._aftermaths.hold(peer, frame, self._received)
-        else:
-            self._received(peer, frame)
+        elif (rest := self._received(peer, frame)) is not None:
+            self._aftermaths.begin(peer.name, rest, self.peers[peer.name].lane)
 
     def _link_up(self, peer: Peer, lane: SignalLane, on_reported: Callable[[], object]) -> None:
         state = self.peers.get(peer.name)
@@ -151,10 +154,11 @@ class RemoteProcesses:
             yield
         self.kernel.signal(on_reported)
 
-    def _received(self, sender: Peer, frame: bytes) -> None:
+    def _received(self, sender: Peer, frame: bytes) -> Iterator[None] | None:
         peer = self.peers.get(sender.name)
         if peer is not None and peer.link_number == sender.link_number:
-            self.incoming.handle(peer, frame)
+            return self.incoming.handle(peer, frame)
+        return None
 
     # -- outgoing signals, for the kernel (see `Remote`) ---------------------------------------------------
 
@@ -340,16 +344,33 @@ class RemoteProcesses:
 
     def reaches(self, node: str, creation: int) -> bool:
         """Whether signals to this start of a node can be sent now, or may wait for a link, which is then begun."""
-        return self.lane_to(node, creation) is not None
+        peer = self.peers.get(node) or self._begin(node)
+        return peer is not None and (creation == peer.creation or self._expected(peer, creation))
 
     def lane_to(self, node: str, creation: int) -> SignalLane | None:
-        """The lane to this start of a node, if it `reaches` that."""
-        peer = self.peers.get(node) or self._begin(node)
-        return (
-            peer.lane
-            if peer is not None and (creation == peer.creation or self._expected(peer, creation))
-            else None
-        )
+        """The lane for a reply to this start of a node, or None if the reply has to be dropped.
+
+        A forwarded call may name any node, so the dials for replies are limited, and so are the replies that wait for one.
+        """
+        peer = self.peers.get(node)
+        if peer is not None and peer.link_number:
+            return peer.lane if creation == peer.creation else None
+        if peer is None:
+            self._reply_dials = [one for one in self._reply_dials if not one.link_number and not one.over]
+            full = len(self._reply_dials) >= REPLY_DIALS_LIMIT
+        else:
+            full = isinstance(peer.lane, AwaitedLane) and peer.lane.is_full()
+        if full:
+            self.kernel.limited_log.warning(
+                "a reply to %.300s was dropped, because there is no link to it, and too much waits for links",
+                node,
+            )
+            return None
+        if not self.reaches(node, creation):
+            return None
+        if peer is None:
+            self._reply_dials.append(self.peers[node])
+        return self.peers[node].lane
 
     def linked(self) -> dict[str, int]:
         """Return the creation of each linked node, by its name."""

@@ -14,14 +14,18 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.core.errors import DecodeError
-from quorate.core.lanes.fragments import Attached
+from quorate.core.lanes.fragments import Attached, size_of
 from quorate.core.lanes.send_queue import BATCH_SIGNALS
 from quorate.core.values.codec import Codec
+from quorate.core.values.frames import FRAME_BYTES
 from quorate.core.values.packing import split
 from quorate.core.values.pid import Pid
 
 CHAIN_LIMIT = 1000  # callers that wait for one another
+LARGE_BYTES = 2048  # from this size on, a message counts for `MailboxLimit.size_bytes`
 NUMBER_LIMIT = 2**63  # of serials, creations and ids
+
+REFUSED = b""  # in place of a reason: a link or monitor is over the limit, and its target may be alive
 
 SEND: Final = 1  # to, creation; message
 SEND_NAME: Final = 2  # a local name of the receiving node; message
@@ -30,13 +34,13 @@ SEND_ALIAS: Final = 3  # alias, creation; message
 CALL: Final = 4
 REPLY: Final = 5  # reply_id, creation; result
 FORWARDED: Final = 6  # reply_id, creation, node: from now on, the call fails if that node is lost
-EXIT: Final = 7  # source, to, creation, linked (1: because of a link), encoded reason
+EXIT: Final = 7  # source, to, creation, linked (1: because of a link), encoded reason or REFUSED
 LINK: Final = 8  # source, to, creation
 UNLINK: Final = 9  # source, to, creation, id
 UNLINKED: Final = 10  # source, to, creation, id: acknowledges UNLINK
 MONITOR: Final = 11  # id, to, creation
 DEMONITOR: Final = 12  # id
-GONE: Final = 13  # id, encoded reason: the monitored process has exited, or does not exist
+GONE: Final = 13  # id, encoded reason or REFUSED: the monitored process has exited, or does not exist
 START: Final = 14  # an exported name, reply_id, reply_creation; args, kwargs
 FAILURE: Final = 15  # reply_id, creation, kind, body (see `call_results.py`)
 
@@ -71,6 +75,8 @@ def decode(codec: Codec, frame: bytes) -> Sequence[Any] | Iterator[Any]:
     """Return the signals in a frame, which still have to be checked by `fields_of`. Raises `DecodeError`."""
     attachments = frame.attachments if type(frame) is Attached else ()
     is_batch = frame[:1] == b"\xdc"  # no signal has 16 fields or more
+    if len(frame) > (FRAME_BYTES if is_batch else codec.limit_bytes):
+        raise DecodeError(f"{len(frame)} bytes are too many for a {'batch' if is_batch else 'signal'}")
     if is_batch and (attachments or int.from_bytes(frame[1:3]) > BATCH_SIGNALS):
         raise DecodeError(f"a batch has attachments, or more than {BATCH_SIGNALS} signals")
     try:
@@ -80,6 +86,13 @@ def decode(codec: Codec, frame: bytes) -> Sequence[Any] | Iterator[Any]:
             map(partial(_alone, codec), split(frame)) if is_batch else [_by_fields(codec, frame, attachments)]
         )
     return decoded if is_batch else (decoded,)
+
+
+def large_sizes(frame: bytes) -> list[int] | None:
+    """Return the size of each signal in a frame, or None if they are small on average. Raises `DecodeError`."""
+    if frame[:1] != b"\xdc":
+        return [size] if (size := size_of(frame)) >= LARGE_BYTES else None
+    return list(map(len, split(frame))) if len(frame) >= LARGE_BYTES * int.from_bytes(frame[1:3]) else None
 
 
 def _alone(codec: Codec, signal: bytes) -> Any:

@@ -22,6 +22,11 @@ class Attached(bytes):
     attachments: Sequence[bytes] = ()
 
 
+def size_of(signal: bytes) -> int:
+    """The bytes of a signal that has arrived, with its attachments."""
+    return len(signal) + sum(map(len, signal.attachments)) if type(signal) is Attached else len(signal)
+
+
 def announcement(slot: int, parts: Sequence[bytes]) -> bytes:
     """The payload of BEGIN."""
     return struct.pack(f">B{len(parts)}I", slot, *map(len, parts))

@@ -17,7 +17,7 @@ from .fragments import SLOTS, announcement, cut
 
 BATCH_SIGNALS = 256  # at most, because the receiver handles a batch without a pause
 _SIGNALS = Channel.SIGNALS.value
-_HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
+HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
 
 
 @record(frozen=True, slots=True)
@@ -111,7 +111,7 @@ class SendQueue:
             if not behind_others:
                 self._line_up(flow)
         flow.signals.append(signal)
-        self._count(flow, signal.size + _HELD_BYTES)
+        self._count(flow, signal.size + HELD_BYTES)
 
     def _add_small(self, signal: Outgoing) -> None:
         if signal.size > self._room or signal.alone:
@@ -211,7 +211,7 @@ class SendQueue:
             if signals[0].size > room:
                 break
             taken.append(signals.popleft())
-        self._count(flow, -sum(signal.size + _HELD_BYTES for signal in taken))
+        self._count(flow, -sum(signal.size + HELD_BYTES for signal in taken))
         return _batched([signal.payload for signal in taken])
 
     def _take_slot(self, flow: _Flow) -> bool:
@@ -232,7 +232,7 @@ class SendQueue:
         flow.sent_bytes += len(data)
         if complete := flow.sent_bytes == signal.size:
             flow.signals.popleft()
-            self._count(flow, -signal.size - _HELD_BYTES)
+            self._count(flow, -signal.size - HELD_BYTES)
             flow.slot, flow.fragments, flow.sent_bytes = None, None, 0
             self._slots.append(slot)
             self._spare_bytes += signal.size

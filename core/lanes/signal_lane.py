@@ -7,7 +7,7 @@ from typing import Protocol
 from quorate.core.errors import Busy, TooLarge
 from quorate.core.values.frames import WhenFull
 
-from .send_queue import Outgoing
+from .send_queue import HELD_BYTES, Outgoing
 
 log = logging.getLogger("quorate.links")
 
@@ -46,6 +46,10 @@ class SignalLane(Protocol):
 
     def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
         """Call `callback()` once, when the queue is down to its low water mark for this pair, or the link is lost."""
+        ...
+
+    def hold_incoming(self, held: bool) -> None:
+        """Stop reading the signals of the peer after the next frame, or go on."""
         ...
 
     def fail(self, reason: str) -> None: ...
@@ -108,6 +112,14 @@ class AwaitedLane:
             callback()
         else:
             self._waiting.append((sender, receiver, callback))
+
+    def is_full(self) -> bool:
+        """Whether the signals that wait take as much memory as the high water mark allows."""
+        return self._bytes + HELD_BYTES * len(self._signals) >= self._limits.high_water_bytes
+
+    def hold_incoming(self, held: bool) -> None:
+        if self._lane is not None:
+            self._lane.hold_incoming(held)
 
     def fail(self, reason: str) -> None:
         if self._lane is not None:

@@ -28,6 +28,7 @@ class Outlet(Protocol):
     """The connection, as its sender sees it."""
 
     paused: bool
+    frames_held: bool
 
     def put(self, channel: int, pieces: Sequence[bytes | memoryview], size: int) -> None: ...
 
@@ -155,6 +156,9 @@ class SignalSender:
             self.counters.suspended += 1
             self._waiting.setdefault((sender, receiver), []).append(callback)
             self._schedule()
+
+    def hold_incoming(self, held: bool) -> None:
+        self._outlet.frames_held = held
 
     def fail(self, reason: str) -> None:
         self._fail(reason)

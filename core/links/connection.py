@@ -10,7 +10,15 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 
-from quorate.core.authentication.handshake import AcceptorHandshake, DialerHandshake, Event, Failed, Opened
+from quorate.core.authentication.handshake import (
+    AcceptorHandshake,
+    DialerHandshake,
+    Event,
+    Failed,
+    Identified,
+    Opened,
+    State,
+)
 from quorate.core.lanes.clocks import STAMP, HybridClock
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, fair_share
@@ -81,6 +89,7 @@ class Connection(asyncio.Protocol):
         self.handshake = handshake
         self.heard = False  # data arrived since the link last set this to False
         self.paused = False  # the transport's write buffer is full
+        self.frames_held = False  # the sink is still busy with earlier frames, so no more are read
         self.on_writable: Callable[[], object] = lambda: None  # called when it has room again
         self.bytes_sent = self.bytes_received = 0
         self.hybrid: HybridClock | None = None  # whose new values are sent before other frames
@@ -186,6 +195,8 @@ class Connection(asyncio.Protocol):
                     self._parser = FrameParser(1)  # a placeholder until `attach`; bytes are held meanwhile
                     if rest:
                         self._hold(rest)
+                case Identified() if self.handshake.state is State.FAILED:
+                    continue  # invalid data has followed the identity, so there is nothing to decide
                 case Failed():
                     self._stop_timer()
             self._owner.handshake_event(self, event)
@@ -282,7 +293,7 @@ class Connection(asyncio.Protocol):
             sink.frame(self, channel, payload)
             if self._closing:
                 return
-            if count % self._frames_at_once == 0 and self._clock.monotonic() > ends_at:
+            if self.frames_held or (count % self._frames_at_once == 0 and self._clock.monotonic() > ends_at):
                 self._undelivered = frames
                 asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
                 return
@@ -294,6 +305,10 @@ class Connection(asyncio.Protocol):
         if self._closing or rest is None:
             return
         self.heard = True  # the peer is not silent: this node has not read what it has sent
+        if self.frames_held:
+            self._undelivered = rest
+            asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
+            return
         try:
             self._deliver(rest, fair_share(self._clock.monotonic() - since, urgency=URGENT))
         except Exception:

@@ -201,6 +201,7 @@ class Link:
         """Ask the peer to prove that it is alive. `answered` is called if it replies. `token` has eight bytes."""
         assert len(token) == PROBE_BYTES
         self._probes[token] = answered
+        self._clock.call_later(self._config.probe_s, self._probes.pop, token, None)
         self._control.send(Internal.PROBE, token)
 
     # -- a link that nobody needs --------------------------------------------------------------------------
@@ -236,7 +237,7 @@ class Link:
         ):
             self.fail(UNNEEDED)
         else:
-            self._signals.send(Internal.NEEDED, b"")
+            self._reply(self._signals, Internal.NEEDED, b"")
 
     def _needed(self) -> None:
         self._used = self.signals.completed + self._received, self._clock.monotonic()
@@ -303,7 +304,7 @@ class Link:
         elif channel == Internal.CLOCK and len(payload) >= STAMP.size:
             self._hybrid.merge(STAMP.unpack_from(payload)[0], self._clock.wall())
         elif channel == Internal.PROBE and len(payload) == PROBE_BYTES:
-            connection.send(Internal.PROBE_REPLY, payload)
+            self._reply(connection, Internal.PROBE_REPLY, payload)
         elif channel == Internal.PROBE_REPLY:
             answered = self._probes.pop(payload, None)
             if answered is not None:
@@ -318,6 +319,13 @@ class Link:
             self._peer_reason = payload[:_REASON_LIMIT_BYTES].decode("utf-8", "replace")
             self.signals.stop()
             self._finish(connection)
+
+    def _reply(self, connection: Connection, channel: int, payload: bytes) -> None:
+        """Reply to a frame of the link itself. Only such replies can fill the buffer this far."""
+        if connection.queued_bytes > 2 * (self._config.control_buffer_bytes + self._control_limit):
+            self.fail("the peer keeps asking, but does not read the replies")
+        else:
+            connection.send(channel, payload)
 
     def lane_over(self, connection: Connection, reason: str) -> None:
         if self._peer_reason is not None:

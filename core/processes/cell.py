@@ -11,7 +11,7 @@ of a sender, except for calls to idle servers (`call_inline`).
 
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
@@ -24,6 +24,7 @@ from quorate.core.values.text import safe_repr
 
 from .calls import Request, no_process
 from .exits import ExitAction, decide_exit, is_reason
+from .mailbox import WeighedMailbox
 from .status import ALIVE, DEAD, EXITING, STATES, ProcessInfo, ServerStatus
 
 if TYPE_CHECKING:
@@ -150,6 +151,25 @@ class Cell:
     def accept_first(self, message: object) -> None:
         """Add a priority message, before all others except earlier priority messages."""
         self.accept(message)
+
+    def accept_large(self, message: object, size_bytes: int) -> None:
+        """`accept` a message from another node, and count its size against the limit of the mailbox."""
+        limit = self.limit
+        if (
+            limit is not None
+            and self.waiting_bytes() >= limit.size_bytes
+            and not self.kernel.mailboxes.admits(self, limit, message, self.waiting())
+        ):
+            return
+        self.accept(message)
+        if limit is not None and self.mailbox and self.mailbox[-1] is message:
+            if type(self.mailbox) is not WeighedMailbox:
+                self.mailbox = WeighedMailbox(self.mailbox)
+            self.mailbox.weigh_last(size_bytes)
+
+    def waiting_bytes(self) -> int:
+        """The size of the messages from `accept_large` that are still in the mailbox."""
+        return self.mailbox.size_bytes if type(self.mailbox) is WeighedMailbox else 0
 
     def admits(self, message: object) -> bool:
         """Whether another message may enter the mailbox. Raises `Busy`. See `MailboxLimit`."""
@@ -325,9 +345,14 @@ class Cell:
 
     def drop_mailbox(self) -> None:
         mailbox, self.mailbox, self.urgent = self.mailbox, None, None
-        for message in mailbox or ():
+        if mailbox:
+            self.kernel.in_slices(self._fail_calls(mailbox))
+
+    def _fail_calls(self, mailbox: deque[Any]) -> Iterator[None]:
+        for message in mailbox:
             if type(message) is Request:
                 message.fail(no_process(self.pid))
+                yield
 
     def arm_deadline(self) -> None:
         """Start the exit deadline. When it expires, the process is abandoned."""

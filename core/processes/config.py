@@ -11,7 +11,10 @@ MailboxPolicy = Literal["warn", "drop", "refuse", "kill"]
 
 @dataclass(frozen=True, slots=True)
 class MailboxLimit:
-    """How many messages may wait in a mailbox, and what happens to further ones. Raises `ConfigError`.
+    """How much may wait in a mailbox, and what happens to further messages. Raises `ConfigError`.
+
+    `size_bytes` limits the large messages from other nodes, by their size on the wire. Small ones (under 2 KiB, on average
+    among those that arrive together) and those from the same node count only as `messages`.
 
     - "warn": They are accepted. A warning is logged, and again each time the mailbox has doubled.
     - "drop": They are dropped, and calls raise `MailboxFull`.
@@ -24,11 +27,12 @@ class MailboxLimit:
 
     messages: int = 100_000
     policy: MailboxPolicy = "warn"
+    size_bytes: int = 256 * 1024 * 1024
 
     def __post_init__(self) -> None:
-        if self.messages < 1 or self.policy not in get_args(MailboxPolicy):
+        if min(self.messages, self.size_bytes) < 1 or self.policy not in get_args(MailboxPolicy):
             raise ConfigError(
-                f"invalid {self}: messages must be 1 or more, and policy one of {get_args(MailboxPolicy)}"
+                f"invalid {self}: size_bytes and messages must be 1 or more, and policy one of {get_args(MailboxPolicy)}"
             )
 
 
@@ -47,6 +51,9 @@ class ProcessConfig:
     turn_messages: int = 1024  # that all processes may handle before the loop checks sockets and timers
     message_elements: int = ELEMENTS_LIMIT  # of a value that is sent; must be the same on all nodes
     mailbox: MailboxLimit | None = USUAL_LIMIT  # of processes that do not set their own; None: no limit
+    peer_processes: int = 100_000  # that one peer has started here; further starts raise `TooManyProcesses`
+    peer_links: int = 1_000_000  # with the processes of one peer; if it makes more, they get "noconnection"
+    peer_monitors: int = 1_000_000  # that one peer has set here; further ones get "noconnection"
 
     def __post_init__(self) -> None:
         for name in ("call_timeout_s", "exit_deadline_s", "slow_s"):
@@ -55,3 +62,6 @@ class ProcessConfig:
         for name in ("slice_messages", "turn_messages", "message_elements"):
             if getattr(self, name) < 1:
                 raise ConfigError(f"{name} must be 1 or more, not {getattr(self, name)}")
+        for name in ("peer_processes", "peer_links", "peer_monitors"):
+            if getattr(self, name) < 0:
+                raise ConfigError(f"{name} must be 0 or more, not {getattr(self, name)}")

@@ -19,7 +19,7 @@ from typing import Any
 
 from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
-from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger
 from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.scheduler import Scheduler
@@ -35,6 +35,7 @@ from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo
 from .config import ProcessConfig
 from .local_names import LocalNames
 from .mailbox import MailboxMonitor
+from .quota import StartQuota
 from .status import ALIVE
 
 log = SafeLogger("quorate.process")
@@ -78,6 +79,8 @@ class Kernel:
         self.crashes = 0
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
+        self.quota = StartQuota(name, config.peer_processes)
+        self.limited_log = LimitedLogger("quorate.process", clock)
         self._node_watchers: dict[int, Cell] = {}
         self._timers: dict[int, dict[MessageTimer, None]] = {}  # of messages to local processes, by serial
         self._callbacks: dict[MonitorRef, tuple[Pid, DownCallback]] = {}
@@ -94,9 +97,11 @@ class Kernel:
     # -- the table -----------------------------------------------------------------------------------------
 
     def new_pid(self) -> Pid:
-        """A new pid. Raises `RuntimeError` if the node is stopping."""
+        """A new pid. Raises `RuntimeError` if the node is stopping, and `TooManyProcesses`."""
         if self._stopping:
             raise RuntimeError(f"node {self.name} is stopping, so it cannot start a process")
+        if self.quota.starter:
+            self.quota.check()
         return Pid(self.name, self.creation, next(self._serials))
 
     def new_id(self) -> int:
@@ -106,6 +111,8 @@ class Kernel:
     def adopt(self, cell: Cell) -> None:
         """Add a new process to the table."""
         self.cells[cell.pid.serial] = cell
+        if self.quota.starter:
+            self.quota.charge(cell.pid.serial)
         owner = cell.context.get(DEPENDENTS)
         if owner is not None:
             owner.adopt(cell)
@@ -131,6 +138,8 @@ class Kernel:
         """Remove a DEAD cell: release its resources first, then notify its links and monitors."""
         self.cells.pop(cell.pid.serial, None)
         self.task_cache.release(cell)
+        if cell.pid.serial in self.quota.starters:
+            self.quota.release(cell.pid.serial)
         if cell.name is not None or cell.aliases:
             self.names.forget(cell)
         if self.mailboxes.over_limit:
@@ -345,7 +354,7 @@ class Kernel:
             else:
                 self.remote.send(to, message, WhenFull.OWED)
         except QuorateError as error:
-            log.warning("a message to %s was not forwarded: %s", to, error)
+            self.limited_log.warning("a message to %s was not forwarded: %s", to, error)
             if type(message) is Request:
                 message.fail(RemoteError(*exception_parts(error)))
 

@@ -5,7 +5,9 @@ cost nothing. Limits never apply to `Down`, exit signals and other messages of t
 """
 
 import asyncio
-from typing import Protocol
+from collections import deque
+from collections.abc import Iterable
+from typing import Any, Protocol, SupportsIndex
 
 from quorate.core.errors import Busy, MailboxFull
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -19,6 +21,31 @@ log = SafeLogger("quorate.process")
 _NEVER_LOST = (Down, ExitSignal, HandlerGone, NodeUp, NodeLost)
 
 
+class WeighedMailbox(deque[Any]):
+    """A mailbox that knows the sizes of its large messages. It replaces the plain deque from the first of them until it is empty."""
+
+    __slots__ = ("_sizes", "size_bytes")
+
+    def __init__(self, messages: Iterable[Any]) -> None:
+        super().__init__(messages)
+        self.size_bytes = 0
+        self._sizes: dict[int, int] = {}  # by the identity of the message
+
+    def weigh_last(self, size_bytes: int) -> None:
+        key = id(self[-1])
+        self._sizes[key] = self._sizes.get(key, 0) + size_bytes
+        self.size_bytes += size_bytes
+
+    def popleft(self) -> Any:
+        message = super().popleft()
+        self.size_bytes -= self._sizes.pop(id(message), 0)
+        return message
+
+    def __delitem__(self, index: SupportsIndex) -> None:  # type: ignore[override]  # as in `deque`, no slices
+        self.size_bytes -= self._sizes.pop(id(self[index]), 0)
+        super().__delitem__(index)
+
+
 class Receiver(Protocol):
     """A process, as `MailboxMonitor` sees it."""
 
@@ -29,15 +56,18 @@ class Receiver(Protocol):
 
     def describe(self) -> str: ...
 
+    def waiting_bytes(self) -> int: ...
+
 
 class _OverLimit:
     """The state of a mailbox that has reached its limit."""
 
-    __slots__ = ("lost", "tell_at", "waiting")
+    __slots__ = ("lost", "tell_at", "tell_at_bytes", "waiting")
 
-    def __init__(self, tell_at: int) -> None:
+    def __init__(self, tell_at: int, tell_at_bytes: int) -> None:
         self.lost = 0
         self.tell_at = tell_at  # size of the mailbox, or number of lost messages, for the next warning
+        self.tell_at_bytes = tell_at_bytes
         self.waiting: list[asyncio.Future[None]] = []
 
 
@@ -55,10 +85,12 @@ class MailboxMonitor:
         """
         state = self.over_limit.get(cell.pid.serial)
         if state is None:
-            state = self.over_limit[cell.pid.serial] = _OverLimit(size if limit.policy == "warn" else 1)
+            tell_at = limit.messages if limit.policy == "warn" else 1
+            state = self.over_limit[cell.pid.serial] = _OverLimit(tell_at, limit.size_bytes)
         if limit.policy == "warn":
-            if size >= state.tell_at:
-                state.tell_at = 2 * size
+            if size >= state.tell_at or cell.waiting_bytes() >= state.tell_at_bytes:
+                state.tell_at = max(state.tell_at, 2 * size)
+                state.tell_at_bytes = max(state.tell_at_bytes, 2 * cell.waiting_bytes())
                 _report(cell, limit, f"{size} messages are waiting in its mailbox", size)
             return True
         if isinstance(message, _NEVER_LOST) or getattr(message, "_quorate_internal", False):
@@ -77,7 +109,12 @@ class MailboxMonitor:
         return False
 
     def _tell_sender(self, cell: Receiver, limit: MailboxLimit, message: object) -> None:
-        text = f"the mailbox of {cell.describe()} is full ({limit.messages} messages), so nothing was sent"
+        full = (
+            f"{limit.size_bytes} bytes"
+            if cell.waiting_bytes() >= limit.size_bytes
+            else f"{limit.messages} messages"
+        )
+        text = f"the mailbox of {cell.describe()} is full ({full}), so nothing was sent"
         if type(message) is Request and message.caller is not None:
             message.fail(MailboxFull(text))
         elif limit.policy == "refuse":
@@ -85,7 +122,8 @@ class MailboxMonitor:
 
     def eased(self, cell: Receiver, size: int) -> None:
         """Handle the removal of messages from a mailbox. At half its limit, the senders that wait are woken."""
-        if cell.limit is None or size <= cell.limit.messages // 2:
+        limit = cell.limit
+        if limit is None or (size <= limit.messages // 2 and cell.waiting_bytes() <= limit.size_bytes // 2):
             self.forget(cell.pid.serial)
 
     def forget(self, serial: int) -> None:
@@ -104,11 +142,14 @@ class MailboxMonitor:
 
 
 def _report(cell: Receiver, limit: MailboxLimit, what: str, size: int) -> None:
+    size_bytes = cell.waiting_bytes()
     log.warning(
-        "%s: %s (limit %d, policy %s)",
+        "%s: %s (limit %s, policy %s)",
         cell.describe(),
         what,
-        limit.messages,
+        f"{limit.size_bytes} bytes, and they have {size_bytes}"
+        if size_bytes >= limit.size_bytes
+        else limit.messages,
         limit.policy,
         extra={
             "quorate": {"event": "mailbox", "pid": cell.pid, "size": size, "limit": limit.messages}

@@ -1,4 +1,4 @@
-"""A logger whose methods never raise.
+"""A logger whose methods never raise, and one that other nodes cannot flood.
 
 `logging` passes on exceptions from the application's handlers and filters. Such an exception during the exit of a
 process would leave it neither alive nor dead. So this logger writes them to `sys.stderr`, as
@@ -9,6 +9,11 @@ import logging
 import sys
 import traceback
 from typing import Any
+
+from .ports import Clock
+
+RECORDS_LIMIT = 20  # of one kind ...
+PERIOD_S = 60.0  # ... in this time
 
 
 class SafeLogger:
@@ -40,10 +45,38 @@ class SafeLogger:
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         try:
-            self._logger.log(level, text, *args, stacklevel=3, **options)
+            self._logger.log(level, text, *args, **{"stacklevel": 3, **options})
         except Exception:  # noqa: BLE001 -- the application's handlers and filters may raise anything
             if logging.raiseExceptions and sys.stderr is not None:
                 _report_failure(self._logger.name)
+
+
+class LimitedLogger:
+    """For events that other nodes can cause at any rate. It writes `RECORDS_LIMIT` records with the same `text` in each period."""
+
+    def __init__(self, name: str, clock: Clock) -> None:
+        self._logger = SafeLogger(name)
+        self._clock = clock
+        self._periods: dict[str, tuple[float, int]] = {}  # by text: its end, and the events in it
+
+    def warning(self, text: str, *args: object) -> None:
+        self._limited(logging.WARNING, text, args)
+
+    def error(self, text: str, *args: object) -> None:
+        self._limited(logging.ERROR, text, args)
+
+    def _limited(self, level: int, text: str, args: tuple[object, ...]) -> None:
+        now, note = self._clock.monotonic(), ""
+        ends_at, events = self._periods.get(text, (now, 0))
+        if now >= ends_at:
+            if events > RECORDS_LIMIT:
+                note = f" ({events - RECORDS_LIMIT} earlier records of this kind were left out)"
+            ends_at, events = now + PERIOD_S, 0
+        self._periods[text] = ends_at, events + 1
+        if events + 1 == RECORDS_LIMIT:
+            note = f" (further records of this kind are left out for {ends_at - now:.0f} s)"
+        if events < RECORDS_LIMIT:
+            self._logger._log(level, text + note, args, {"stacklevel": 4})
 
 
 def _report_failure(name: str) -> None:

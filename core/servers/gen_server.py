@@ -153,7 +153,7 @@ class GenServer:
 
     def handle_info(self, message: Any) -> Awaitable[object] | None:
         """Handles a message that is neither a call nor a cast. May be `async def`. The default logs and drops it."""
-        log.warning(
+        self._quorate_cell.kernel.limited_log.warning(
             "%s dropped a message that it does not handle: %s",
             self._quorate_cell.describe(),
             safe_repr(message),

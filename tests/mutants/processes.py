@@ -156,7 +156,7 @@ SIGNALS = (
     Mutant(
         "a link to the dead of another node is silent",
         "distribution/incoming.py",
-        "            self._remote.exit(Pid(self._kernel.name, creation, to), peer.pid(source), NOPROC, linked=True)\n",
+        "            peer.post(to, source, [signals.EXIT, to, source, peer.creation, 1, self._codec.encode(NOPROC)])\n",
         "",
         first=PAIR,
     ),

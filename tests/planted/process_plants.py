@@ -135,6 +135,9 @@ class Remembering:
     def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
         self._lane.when_room(sender, receiver, callback)
 
+    def hold_incoming(self, held: bool) -> None:
+        self._lane.hold_incoming(held)
+
     def fail(self, reason: str) -> None:
         self._lane.fail(reason)
 

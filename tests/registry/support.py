@@ -180,6 +180,9 @@ class WireLane:
     def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
         asyncio.ensure_future(self._end.room.wait()).add_done_callback(lambda _: callback())
 
+    def hold_incoming(self, held: bool) -> None:
+        pass
+
     def fail(self, reason: str) -> None:
         if self._end.peers.get(self._to) is self._peer:
             self._end.wire.cut(self._end.node.name, self._to, reason)

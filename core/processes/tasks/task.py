@@ -136,7 +136,7 @@ class TaskCell(BodyCell):
     is lost.
     """
 
-    __slots__ = ("_reply",)
+    __slots__ = ("__weakref__", "_reply")
 
     def __init__(
         self, kernel: "Kernel", pid: Pid, context: Context, label: str, reply: Caller | None
@@ -153,9 +153,6 @@ class TaskCell(BodyCell):
     def _is_of(self, node: str, creation: int) -> bool:
         origin = self.kernel.remote.origin(self._reply)
         return origin is not None and origin[:2] == (node, creation)
-
-    def answers_to(self, address: tuple[Any, ...]) -> bool:
-        return self.kernel.remote.origin(self._reply) == address
 
     def returned(self, value: object) -> Steps | None:
         reply, self._reply = self._reply, None

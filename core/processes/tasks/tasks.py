@@ -4,10 +4,12 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
+from weakref import WeakValueDictionary
 
 from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
-from quorate.core.processes.calls import Request
+from quorate.core.processes.calls import Origin, Request
 from quorate.core.processes.kernel import Kernel, node_itself
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.values.pid import SHUTDOWN, Pid
@@ -265,12 +267,13 @@ class Tasks:
 
     def serve(self) -> None:
         """Let other nodes start tasks on this node, with functions that it exports."""
-        self._kernel.services[_START] = self._on_start
-        self._kernel.services[_STOP] = self._on_stop
+        started = WeakValueDictionary[Origin, TaskCell]()  # by the address of their results
+        self._kernel.services[_START] = partial(self._on_start, started)
+        self._kernel.services[_STOP] = partial(self._on_stop, started)
 
-    def _on_start(self, request: Request) -> None:
+    def _on_start(self, started: WeakValueDictionary[Origin, TaskCell], request: Request) -> None:
         match request.args:
-            case (*args, str(name), (None | Pid()) as owner, int(number)):
+            case (*args, str(name), (None | Pid()) as owner, int(number)) if _fit(number, owner):
                 kwargs = dict(request.kwargs)
             case _:
                 raise DecodeError("invalid arguments for the start of a task")
@@ -286,15 +289,22 @@ class Tasks:
         of_node = owner is not None and owner.serial == 0
         linked_to = None if of_node else owner
         cell = Context().run(start_task, self._kernel, fn, tuple(args), kwargs, reply, linked_to)
+        if (address := remote.origin(reply)) is not None:
+            started[address] = cell
         if of_node:
             self._kernel.monitor_nodes(cell, True)
         request.reply(cell.pid)
 
-    def _on_stop(self, request: Request) -> None:
+    def _on_stop(self, started: WeakValueDictionary[Origin, TaskCell], request: Request) -> None:
         """Stop a task whose caller has stopped waiting for its start."""
-        for cell in list(self._kernel.cells.values()):
-            if isinstance(cell, TaskCell) and cell.answers_to(request.args):
-                cell.begin_exit(SHUTDOWN)
+        cell = started.get(request.args)
+        if cell is not None:
+            cell.begin_exit(SHUTDOWN)
+
+
+def _fit(number: int, owner: Pid | None) -> bool:
+    """Whether signals can carry these numbers."""
+    return all(0 <= one < 2**63 for one in ((number, owner.creation, owner.serial) if owner else (number,)))
 
 
 def _try_to_stop(kernel: Kernel, node: str, number: int) -> None:
