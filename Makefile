@@ -7,10 +7,11 @@ READY  := $(VENV)/.ready
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 WORKLOADS ?= registry singletons entities jobs partitioned durable register messages memory
 SEEDS ?= 1..100
+SECONDS ?= 600
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint bench sim etcd planted mutants format clean
+.PHONY: help demo test long fast lint bench sim fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -64,6 +65,9 @@ sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 
 	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
 	@$(BIN)/python -m tests.consensus.raft.sweep
 	@$(BIN)/python -m tests.consensus.engines.raft.chaos --seeds 400
+
+fuzz: $(READY)   ## hostile bytes against a node, for ten minutes; SECONDS=3600 for more, SEED=n to replay
+	@$(BIN)/python -m tests.fuzz --seconds $(SECONDS) $(if $(SEED),--seed $(SEED))
 
 etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its members fail for 20 minutes
 	@$(BIN)/python -m tests.consensus.engines.etcd.cuts
