@@ -106,8 +106,13 @@ def _by_fields(codec: Codec, signal: bytes, attachments: Sequence[bytes]) -> lis
     if not 0x90 < int.from_bytes(signal[:1]) <= 0x9F:
         raise DecodeError("invalid signal: expected an array of 1 to 15 fields")
     fields: list[Any] = []
+    large = 0  # each may take as long as the whole signal, so only the first one is decoded
     for field in split(signal):
         try:
+            if len(field) > FRAME_BYTES and (large := large + 1) > 1:
+                raise DecodeError(
+                    "another part of the signal cannot be decoded, or all have too many elements"
+                )
             fields.append(codec.decode_attached(field, attachments))
         except DecodeError as error:
             fields.append(Undecodable(error))

@@ -9,6 +9,7 @@ import pytest
 
 from quorate.core import (
     Channel,
+    Codec,
     GenServer,
     LinkConfig,
     MailboxFull,
@@ -23,7 +24,17 @@ from quorate.core import (
 )
 from quorate.core.authentication.handshake import Role
 from quorate.core.distribution import aftermath, remote
-from quorate.core.distribution.signals import CALL, LINK, MONITOR, REPLY, SEND, START, UNLINK
+from quorate.core.distribution.signals import (
+    CALL,
+    LINK,
+    MONITOR,
+    REPLY,
+    SEND,
+    START,
+    UNLINK,
+    Undecodable,
+    decode,
+)
 from quorate.core.runtime.safe_logger import PERIOD_S, RECORDS_LIMIT
 from quorate.core.values.frames import Internal, Lane, encode_frame
 from tests.core.conftest import Play
@@ -364,6 +375,12 @@ def test_attachments_count_among_the_frames_that_wait(play: Play) -> None:
         assert "too much data" in links.evicted[0]
 
     play.two(main)
+
+
+def test_a_signal_with_too_many_elements_is_not_decoded_again_in_all_its_fields() -> None:
+    field = [0] * 70_000
+    (signal,) = decode(Codec(elements_limit=100_000), pack([SEND, 1, 1, field, field, field]))
+    assert [type(part) for part in signal[3:]] == [list, Undecodable, Undecodable]
 
 
 def test_a_batch_is_never_larger_than_a_frame(play: Play) -> None:
