@@ -91,8 +91,8 @@ class Attacker:
         pipe.other.read_bytes = self.one(7, READ_BYTES)
 
     def _ident(self, kind: type[Ident] = Ident, **fields: Any) -> Ident:
-        tokens = {"run": self.random.randbytes(16), "token": self.random.randbytes(16)}
-        ident = replace(raw_ident(ATTACKER, **tokens), **fields)
+        fields |= {"run": self.random.randbytes(16), "token": self.random.randbytes(16)}
+        ident = replace(raw_ident(ATTACKER), **fields)
         return kind(**{name: getattr(ident, name) for name in ident.__dataclass_fields__})
 
     def _odd_ident(self) -> Ident:

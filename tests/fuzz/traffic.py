@@ -14,6 +14,7 @@ from quorate.core.lanes.fragments import SLOTS, announcement, cut
 from quorate.core.lanes.send_queue import BATCH_SIGNALS
 from quorate.core.values.codec import Code
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, encode_frame
+from quorate.core.values.packing import pack
 
 from .stage import ATTACKER, INNOCENT, VICTIM, Mode, Note
 
@@ -56,7 +57,7 @@ class Traffic:
     def mutated(self, data: bytes) -> bytes:
         out = bytearray(data)
         for _ in range(self.one(1, 1, 2, 8)):
-            at = self.random.randint(0, len(out))
+            at = self.random.randint(0, len(out)) if self.random.random() < 0.8 else self.one(0, len(out))
             edge = struct.pack(">Q", self.one(*EDGES) % 2**64)[-self.one(1, 2, 4) :]
             size, new = self.one(
                 (1, self.random.randbytes(1)),
@@ -125,7 +126,7 @@ class Traffic:
             return _array([self.raw_value(depth - 1) for _ in range(self.random.randrange(7))])
         body = self.raw_value(depth - 1)
         code = self.one(*Code, self.random.randrange(128))
-        return bytes(msgpack.packb(msgpack.ExtType(code, self.mutated(body) if kind == 5 else body)))
+        return pack(msgpack.ExtType(code, self.mutated(body) if kind == 5 else body))
 
     # -- signals -------------------------------------------------------------------------------------------
 
@@ -208,7 +209,7 @@ class Traffic:
             some = [self.signal(op) for _ in range(self.one(1, 32))]
             count = max(1, min(BATCH_SIGNALS, (FRAME_BYTES - 3) // max(1, *map(len, some))))
             return self._frames(_batch(self.random.choices(some, k=count))) * int(self.one(1, 1, 4))
-        attached = msgpack.packb(msgpack.ExtType(Code.ATTACHMENT, self.encoded(self.one(0, 0, 1, -1))))
+        attached = pack(msgpack.ExtType(Code.ATTACHMENT, self.encoded(self.one(0, 0, 1, -1))))
         send = _array([*map(self.encoded, (signals.SEND, self.number(), 1)), attached])
         return b"".join(
             self._fragments([self.one(send, self.signal(op)), bytes(self.one(1, 70_000, 600_000))])
