@@ -99,7 +99,9 @@ class Incoming:
                         if op == REPLY:
                             self._on_reply(peer, number, creation, value)
                             continue
-                if (fields := signals.fields_of(signal)) is not None:
+                if signals.is_usual_call(signal):
+                    self._on_call(peer, *signal[1:])
+                elif (fields := signals.fields_of(signal)) is not None:
                     _HANDLERS[signal[0]](self, peer, *fields)
                 if signal[0] != CALL or not (calls := calls + 1) % _UNTIMED_CALLS:
                     now = self._kernel.clock.monotonic()
@@ -174,7 +176,7 @@ class Incoming:
     ) -> None:
         kernel, reply = self._kernel, None
         cell = kernel.named(name) if name else self._cell(to, creation)
-        chain = signals.chain_of(plain_chain) if plain_chain else ()
+        chain = signals.chain_of(plain_chain, peer.name, peer.creation) if plain_chain else ()
         if reply_id:
             # A caller that is no process has no other signals that its reply could overtake.
             pair = (to if cell is None else cell.pid.serial), (chain[-1].serial if chain else -reply_id)
@@ -200,7 +202,7 @@ class Incoming:
                 with kernel.quota.charging(peer.name):
                     kernel.request(name or Pid(kernel.name, creation, to), request)
                 return
-            if chain:
+            if chain and type(plain_chain[0]) is not int:
                 check_cycle(chain, cell.pid)
             if self._size_bytes:
                 cell.accept_large(request, self._size_bytes)

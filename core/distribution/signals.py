@@ -139,6 +139,20 @@ def fields_of(signal: Any) -> list[Any] | None:
     return signal[1 : 1 + len(types) + values]
 
 
+def is_usual_call(signal: Any) -> bool:
+    """Whether this is a valid call without additional fields: a faster `fields_of`."""
+    if type(signal) is not list or len(signal) != 11:
+        return False
+    op, to, creation, name, method, reply_id, reply_node, reply_creation, chain, _, _ = signal
+    return (
+        op == CALL
+        and type(to) is type(creation) is type(reply_id) is type(reply_creation) is int
+        and type(name) is type(method) is type(reply_node) is str
+        and type(chain) is list
+        and 0 <= to | creation | reply_id | reply_creation < NUMBER_LIMIT
+    )
+
+
 def arguments(args: object, kwargs: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return the arguments of a call. Raises `DecodeError`."""
     if (
@@ -153,12 +167,17 @@ def arguments(args: object, kwargs: object) -> tuple[tuple[Any, ...], dict[str, 
     raise DecodeError("expected a list, and a dict whose keys are strings")
 
 
-def plain_chain(chain: tuple[Pid, ...]) -> list[list[Any]]:
+def plain_chain(chain: tuple[Pid, ...], node: str, creation: int) -> list[Any]:
+    """The callers that wait for a call. Usually that is one process of this start of the sending node, of which the serial is enough."""
+    if len(chain) == 1 and chain[0].creation == creation and chain[0].node == node:
+        return [chain[0].serial]
     return [[pid.node, pid.creation, pid.serial] for pid in chain]
 
 
-def chain_of(plain: list[Any]) -> tuple[Pid, ...]:
-    """The inverse of `plain_chain`. Raises `DecodeError`."""
+def chain_of(plain: list[Any], node: str, creation: int) -> tuple[Pid, ...]:
+    """The inverse of `plain_chain`, for a call from this start of a node. Raises `DecodeError`."""
+    if len(plain) == 1 and type(serial := plain[0]) is int and 0 <= serial < NUMBER_LIMIT:
+        return (Pid(node, creation, serial),)
     if len(plain) > CHAIN_LIMIT:
         raise DecodeError(f"invalid chain of calls: expected a list of at most {CHAIN_LIMIT} pids")
     return tuple(map(_pid, plain))

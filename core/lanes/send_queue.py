@@ -15,7 +15,7 @@ from quorate.core.values.record import record
 
 from .fragments import SLOTS, announcement, cut
 
-BATCH_SIGNALS = 256  # at most, because the receiver handles a batch without a pause
+BATCH_SIGNALS = 40  # at most, because the receiver handles a batch without a pause
 _SIGNALS = Channel.SIGNALS.value
 HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
 
@@ -141,6 +141,11 @@ class SendQueue:
     @property
     def line_bytes(self) -> int:
         return self._line_bytes + self._frame_bytes - self._room - self._weight * len(self._batch)
+
+    @property
+    def has_full_batch(self) -> bool:
+        """Whether one closed batch waits, and nothing else before the open one."""
+        return len(self._line) == 1 and not self._flows
 
     def backlog(self, sender: int, receiver: int | None, *, first: bool = True) -> int:
         """The bytes that a further signal of this pair would wait for. With `first=False`, without the signal that leaves now."""

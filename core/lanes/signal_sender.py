@@ -123,6 +123,9 @@ class SignalSender:
             return False
         queue.add(signal)
         self._schedule()
+        if queue.has_full_batch and not self._outlet.paused and self._throttle is None:
+            self._write_frame()  # now, so that the peer works on it while this node fills the next one
+            self._outlet.flush()
         self._quick = queue.line_bytes < self._high_bytes
         return queue.backlog(sender, receiver) >= self._high_bytes
 
