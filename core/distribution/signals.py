@@ -115,7 +115,7 @@ def _by_fields(codec: Codec, signal: bytes, attachments: Sequence[bytes]) -> lis
                 )
             fields.append(codec.decode_attached(field, attachments))
         except DecodeError as error:
-            fields.append(Undecodable(error))
+            fields.append(Undecodable(DecodeError(str(error))))  # its traceback would make a cycle
     return fields
 
 

@@ -22,6 +22,7 @@ from quorate.core.runtime.ports import Timer
 from quorate.core.values.address import Address
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, WhenFull
 
+from .config import KIB
 from .connection import Connection
 from .endpoint import Endpoint
 from .heartbeat import Heartbeat, HeartbeatAction
@@ -101,7 +102,7 @@ class Link:
         self._control_limit = min(config.control_frame_limit_bytes, ident.control_limit_bytes)
         self._control_counters = SenderCounters()
         self._control_throttle: Throttle | None = None
-        limit_bytes = min(config.message_limit_bytes, ident.signal_limit_bytes)
+        limit_bytes = min(config.message_limit_bytes, max(KIB, ident.signal_limit_bytes))  # errors must fit
         self.signals = SignalSender(peer.name, self._signals, clock, config, limit_bytes, self.fail)
         self._signals.on_writable = self.signals.write
         self._assembly = Assembly(config.message_limit_bytes)

@@ -10,6 +10,7 @@ Whatever the bytes:
 
 import asyncio
 import contextlib
+import gc
 import logging
 import re
 import resource
@@ -251,9 +252,11 @@ def play(seed: int) -> float:
     logger, records = logging.getLogger("quorate"), Records()
     propagated, logger.propagate = logger.propagate, False
     logger.addHandler(records)
+    gc.disable()  # its pauses depend on all else in this process; a whole `Node` keeps them short
     try:
         longest_s = asyncio.run(_play(seed, records))
     finally:
+        gc.enable()
         logger.removeHandler(records)
         logger.propagate = propagated
     assert not records.problems, records.problems[0]

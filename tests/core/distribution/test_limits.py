@@ -272,6 +272,16 @@ def test_a_peer_or_client_that_asks_and_does_not_read_is_closed(role: Role) -> N
     on_stage(main, LinkConfig(control_buffer_bytes=KIB, control_frame_limit_bytes=KIB))
 
 
+def test_a_peer_that_claims_to_take_no_bytes_still_gets_errors(caplog: pytest.LogCaptureFixture) -> None:
+    async def main(stage: Stage) -> None:
+        link = await raw_link(VICTIM, raw_ident(ATTACKER, signal_limit_bytes=0))
+        link.signals.write(encode_frame(Channel.SIGNALS, pack([START, "unknown", 1, 1, [], {}])))
+        await stage.settle()
+        assert b"exports nothing" in link.signals.data and caplog.records == []
+
+    on_stage(main)
+
+
 def test_probes_that_get_no_reply_are_forgotten() -> None:
     async def main(stage: Stage) -> None:
         await raw_link(VICTIM, raw_ident(ATTACKER))
