@@ -182,6 +182,8 @@ def _answer(request: Request, cell: ServerCell, done: "asyncio.Future[Any]") -> 
     elif isinstance(error, CallError):
         request.fail(error)
     else:
+        if cell.kernel.remote.origin(request.caller) is not None:
+            error.__traceback__ = None  # formatting it is slow, and a peer can cause hundreds in one turn
         told = RemoteError(*exception_parts(error))
         told.__cause__ = error
         request.fail(told)
