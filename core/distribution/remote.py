@@ -214,7 +214,11 @@ class RemoteProcesses:
             reply_id, node, creation = caller.reply_id, caller.node, caller.creation
         else:
             reply_id, node, creation = 0, "", 0
-        chain = signals.plain_chain(request.chain, self.kernel.name, self.kernel.creation) if request.chain else []
+        chain = (
+            signals.plain_chain(request.chain, self.kernel.name, self.kernel.creation)
+            if request.chain
+            else []
+        )
         attachments: list[bytes] = []
         fields = [CALL, serial, life, name, request.method, reply_id, node, creation, chain]
         payload = self._with_arguments(fields, request.args, request.kwargs, attachments)

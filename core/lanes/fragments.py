@@ -2,6 +2,7 @@
 
     BEGIN      slot, u8 | the size of the signal, then of each attachment, u32 each
     FRAGMENT   slot, u8 | the next bytes of one of these parts
+    RECEIVED   the bytes of all fragments so far, u64; in the other direction
 
 Each large signal that is on its way has a slot, so the fragments of several can alternate. Their sizes add up to at most twice the
 limit of a message, which bounds the memory of the receiver.
@@ -57,6 +58,7 @@ class Assembly:
         self._limit_bytes = limit_bytes
         self._arriving: dict[int, _Arriving] = {}
         self._announced_bytes = 0
+        self.received_bytes = 0
 
     def __len__(self) -> int:
         return len(self._arriving)
@@ -84,6 +86,7 @@ class Assembly:
             signal.buffer = BytesIO(bytes(size))
         if signal.buffer.tell() + len(payload) - 1 > size:
             raise DecodeError("a fragment is longer than the rest of its signal")
+        self.received_bytes += len(payload) - 1
         signal.buffer.write(memoryview(payload)[1:])
         if signal.buffer.tell() < size:
             return None

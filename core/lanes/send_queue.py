@@ -3,6 +3,9 @@
 Small signals are joined into batches, which stand in one *line*. A large signal begins a *flow*, which holds it and all later signals
 of the same sender to the same receiver. The line and the flows take turns, one frame each. So nobody else waits for a large signal.
 
+Fragments are only a *window* ahead of what the receiver has confirmed, because the frames behind them have to wait in the buffers on the
+way. The window is small while the line is in use.
+
 The signals of one pair leave in the order in which they were added. If the receiver is not known (None), as with a name, the signal
 keeps its place among all signals of its sender.
 """
@@ -16,6 +19,9 @@ from quorate.core.values.record import record
 from .fragments import SLOTS, announcement, cut
 
 BATCH_SIGNALS = 40  # at most, because the receiver handles a batch without a pause
+WINDOW_BYTES = 1024 * 1024
+SHARED_WINDOW_BYTES = 128 * 1024
+_SHARED_FOR_BYTES = 4 * 1024 * 1024  # of fragments after the last frame of the line
 _SIGNALS = Channel.SIGNALS.value
 HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
 
@@ -78,6 +84,10 @@ class SendQueue:
         self._slots = list(range(SLOTS))  # free ones
         self._spare_bytes = 2 * limit_bytes  # that the receiver can take in further slots
         self._without_slot: deque[_Flow] = deque()
+        self._without_window: deque[_Flow] = deque()
+        self._fragment_bytes = 0  # that have left so far
+        self.confirmed_bytes: float = 0  # that the receiver has
+        self._shared_until = 0
 
     def __bool__(self) -> bool:
         return bool(self._batch or self._line or self._flows)
@@ -165,6 +175,16 @@ class SendQueue:
 
     # -- taking --------------------------------------------------------------------------------------------
 
+    @property
+    def waits_for_receiver(self) -> bool:
+        return bool(self._without_window)
+
+    def confirm(self, received_bytes: float) -> None:
+        """The receiver has so many bytes of fragments."""
+        self.confirmed_bytes = received_bytes
+        self._turns.extendleft(reversed(self._without_window))
+        self._without_window.clear()
+
     def only_frame(self) -> Frame | None:
         """A faster `next_frame` for the usual case, in which one batch is all that waits. Otherwise, it returns None."""
         batch = self._batch
@@ -174,7 +194,7 @@ class SendQueue:
         return _batched(batch)
 
     def next_frame(self) -> Frame | None:
-        """Remove and return the next frame; None if nothing waits."""
+        """Remove and return the next frame; None if nothing may leave now."""
         while self._turns or self._line or self._batch:
             if self._turns and (self._flow_is_next or not (self._line or self._batch)):
                 if (frame := self._turn_of(self._turns.popleft())) is not None:
@@ -189,16 +209,20 @@ class SendQueue:
             else:
                 self._line_bytes -= first.size
                 self._flow_is_next = True
+                self._shared_until = self._fragment_bytes + _SHARED_FOR_BYTES
                 return first
         return None
 
     def _turn_of(self, flow: _Flow) -> Frame | None:
-        """The next frame of a flow; None if it has to wait for a slot."""
+        """The next frame of a flow; None if it has to wait for a slot, or for the window."""
         signal = flow.signals[0]
         if not signal.large:
             frame = self._batch_of(flow)
         elif flow.slot is None and (self._without_slot or not self._take_slot(flow)):
             self._without_slot.append(flow)
+            return None
+        elif self._fragment_bytes - self.confirmed_bytes >= self._window_bytes():
+            self._without_window.append(flow)
             return None
         else:
             frame = self._fragment_of(flow, signal)
@@ -207,6 +231,9 @@ class SendQueue:
         else:
             self._end(flow)
         return frame
+
+    def _window_bytes(self) -> int:
+        return SHARED_WINDOW_BYTES if self._fragment_bytes < self._shared_until else WINDOW_BYTES
 
     def _batch_of(self, flow: _Flow) -> Frame:
         signals, room = flow.signals, self._frame_bytes
@@ -235,6 +262,7 @@ class SendQueue:
             return Frame(Internal.BEGIN, [begin], len(begin), 0)
         data = next(flow.fragments)
         flow.sent_bytes += len(data)
+        self._fragment_bytes += len(data)
         if complete := flow.sent_bytes == signal.size:
             flow.signals.popleft()
             self._count(flow, -signal.size - HELD_BYTES)

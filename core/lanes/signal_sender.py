@@ -9,11 +9,12 @@ from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from itertools import islice
+from math import inf
 from typing import Protocol
 
 from quorate.core.errors import Busy
 from quorate.core.runtime.ports import Clock, Timer
-from quorate.core.values.frames import FRAME_BYTES, WhenFull
+from quorate.core.values.frames import FRAME_BYTES, HEADER_BYTES, WhenFull
 
 from .rate import BURST_S, Rate, Throttle
 from .send_queue import BATCH_SIGNALS, Outgoing, SendQueue
@@ -81,6 +82,11 @@ class SignalSender:
     @property
     def queued_bytes(self) -> int:
         return self._queue.line_bytes + self._queue.flow_bytes
+
+    @property
+    def stalled_at(self) -> float | None:
+        """How many bytes of fragments the peer has confirmed, if further ones wait for it to confirm more."""
+        return self._queue.confirmed_bytes if self._queue.waits_for_receiver else None
 
     def limit_rate(self, rate: Rate | None) -> None:
         """Set or remove the cap. Frames become so small that the traffic is even, and the water marks exact."""
@@ -195,20 +201,29 @@ class SignalSender:
             if written >= TURN_BYTES:
                 self._schedule()
                 break
-            written += self._write_frame()
+            if not (size := self._write_frame()):
+                break
+            written += size
         outlet.flush()
         if self._waiting:
             self._wake()
 
+    def confirmed(self, received_bytes: int) -> None:
+        """The peer has so many bytes of fragments."""
+        self._queue.confirm(received_bytes)
+        self.write()
+
     def _write_frame(self) -> int:
+        """Returns the size of the frame with its header, or 0 if none may leave."""
         frame = self._queue.next_frame()
-        assert frame is not None
+        if frame is None:
+            return 0
         self.counters.messages_sent += frame.signals
         self.completed += frame.signals > 0
         if self._throttle is not None:
             self._throttle.sent(self._clock.monotonic(), frame.size, frame.signals)
         self._outlet.put(frame.channel, frame.pieces, frame.size)
-        return frame.size
+        return HEADER_BYTES + frame.size
 
     def _may_send(self, throttle: Throttle) -> bool:
         wait_s = throttle.wait_s(self._clock.monotonic())
@@ -242,6 +257,7 @@ class SignalSender:
 
     def stop(self, last_bytes: int = 0) -> None:
         """Write up to `last_bytes` more, regardless of the rate. Drop the rest and all further signals, and wake all senders."""
+        self._queue.confirm(inf)
         while self._queue and last_bytes > 0:
             last_bytes -= self._write_frame()
         self._stopped, self._quick = True, False

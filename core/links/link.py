@@ -4,6 +4,7 @@ The link owns both connections from the end of their handshakes. It reports its 
 both lanes, because a firewall may drop only the quieter one.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
@@ -111,7 +112,8 @@ class Link:
             lane: Heartbeat(config.heartbeat_s, config.heartbeat_timeout_s, now)
             for lane in (Lane.CONTROL, Lane.SIGNALS)
         }
-        self._stalled_bytes = dict.fromkeys(Lane, 0)
+        self._stalled_at: dict[Lane, float | None] = dict.fromkeys(Lane)
+        self._confirming = False  # at the end of this turn of the loop
         self._stalled_since = dict.fromkeys(Lane, now)
         self._timer: Timer | None = None
         self._probes: dict[bytes, Callable[[], None]] = {}
@@ -268,8 +270,17 @@ class Link:
             log.error("%s sent an invalid fragment, so the link is closed: %s", self.peer.name, error)
             self.fail(f"the peer sent an invalid fragment: {error}")
             return
+        if not self._confirming:
+            self._confirming = True
+            asyncio.get_running_loop().call_soon(self._confirm)
         if whole is not None:
             self._handle(Channel.SIGNALS, whole)
+
+    def _confirm(self) -> None:
+        self._confirming = False
+        if self._peer_reason is None:
+            self._reply(self._signals, Internal.RECEIVED, self._assembly.received_bytes.to_bytes(8))
+            self._signals.flush()
 
     def _handle(self, channel: Channel, payload: bytes) -> None:
         """Pass a frame to the handler of its channel. An unexpected exception there does not close the link."""
@@ -300,6 +311,8 @@ class Link:
         """Handle a frame of the link itself. Ignore channels that only later versions know."""
         if channel in (Internal.FRAGMENT, Internal.BEGIN) and connection is self._signals:
             self._fragment(channel, payload)
+        elif channel == Internal.RECEIVED:
+            self.signals.confirmed(int.from_bytes(payload[:8]))
         elif channel == Internal.HEARTBEAT:
             self._skew.heard(payload, self._clock.wall(), self._clock.monotonic())
         elif channel == Internal.CLOCK and len(payload) >= STAMP.size:
@@ -361,12 +374,9 @@ class Link:
             if self._peer_reason is not None:
                 continue
             if not connection.paused:  # if it is, other data is waiting and a heartbeat would add nothing
-                connection.send(
-                    Internal.HEARTBEAT,
-                    self._skew.beat(self._clock.wall(), now) if lane is Lane.CONTROL else b"",
-                )
-                self._stalled_since[lane] = now
-            elif self._stalled(lane, connection, now):
+                times = self._skew.beat(self._clock.wall(), now) if lane is Lane.CONTROL else b""
+                connection.send(Internal.HEARTBEAT, times)
+            if self._stalled(lane, connection, now):
                 self.fail(
                     f"the peer read nothing from the {lane.label} connection for {self._config.stall_s:g} s"
                 )
@@ -390,10 +400,12 @@ class Link:
             )
 
     def _stalled(self, lane: Lane, connection: Connection, now: float) -> bool:
-        written = connection.bytes_sent - connection.transport_bytes
-        if written != self._stalled_bytes[lane]:
-            self._stalled_bytes[lane] = written
-            self._stalled_since[lane] = now
+        """Whether data has waited for `stall_s`, while the peer took none."""
+        taken = self.signals.stalled_at if lane is Lane.SIGNALS else None
+        if connection.paused:
+            taken = connection.bytes_sent - connection.transport_bytes
+        if taken is None or taken != self._stalled_at[lane]:
+            self._stalled_at[lane], self._stalled_since[lane] = taken, now
         return now - self._stalled_since[lane] >= self._config.stall_s
 
     def close(self, reason: str) -> None:

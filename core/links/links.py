@@ -26,6 +26,7 @@ from quorate.core.lanes.rate import Rate
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
+from quorate.core.runtime.safe_logger import LimitedLogger
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.address import NodeName, parse_seed
 from quorate.core.values.frames import Channel, Lane
@@ -136,6 +137,7 @@ class Links:
             tls=tls,
         )
         self._listener = listener
+        self._limited_log = LimitedLogger(log.name, runtime.clock)
         self._policy = policy
         self._discovery = discovery
         self._peers = PeerTable(self._entry_removed)
@@ -430,7 +432,7 @@ class Links:
         except DecodeError:
             names = None
         if not isinstance(names, list):
-            log.warning("%s: %s sent an invalid list of nodes", self.name, link.peer.name)
+            self._limited_log.warning("%s: %s sent an invalid list of nodes", self.name, link.peer.name)
             return
         invalid: list[ConfigError] = []
         for name in names[:NAMES_LIMIT]:
@@ -440,7 +442,7 @@ class Links:
                 except ConfigError as error:
                     invalid.append(error)
         if invalid:
-            log.warning(
+            self._limited_log.warning(
                 "%s: %s sent invalid node names (%d). The first: %s",
                 self.name,
                 link.peer.name,

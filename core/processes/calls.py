@@ -6,6 +6,7 @@ the link, or the exit of the caller. A later reply is dropped, and never reaches
 
 import asyncio
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Any, Protocol, cast
 
 from quorate.core.errors import (
@@ -16,6 +17,9 @@ from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.timers import check_delay
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
+from quorate.core.values.text import TEXT_LIMIT, safe_repr
+
+_SHOWN = 100  # arguments in the `repr` of a request
 
 
 class Caller(Protocol):
@@ -70,7 +74,10 @@ class Request:
             self.caller = None
 
     def __repr__(self) -> str:
-        shown = [repr(arg) for arg in self.args] + [f"{key}={value!r}" for key, value in self.kwargs.items()]
+        shown = [safe_repr(arg, TEXT_LIMIT) for arg in self.args[:_SHOWN]]
+        shown += [
+            f"{key}={safe_repr(value, TEXT_LIMIT)}" for key, value in islice(self.kwargs.items(), _SHOWN)
+        ]
         return f"{self.method}({', '.join(shown)})"
 
 

@@ -56,6 +56,7 @@ class Internal(IntEnum):
     BEGIN = 25  # of a signal in fragments; see `lanes/fragments.py`
     FRAGMENT = 26
     CLOCK = 27  # the hybrid clock of the sender, u64
+    RECEIVED = 28  # how many bytes of fragments the sender has received in all, u64
 
 
 class WhenFull(Enum):

@@ -1,10 +1,19 @@
 """Converts exceptions and values to text for logs and other nodes, even if a user's `__str__` or `__repr__` raises."""
 
 import traceback
+from collections.abc import Iterable, Iterator
+from dataclasses import fields, is_dataclass
+from itertools import islice, takewhile
+from typing import Any, TypeVar
 
 from quorate.core.errors import RemoteError
 
+from .attachments import has_large
+
+T = TypeVar("T")
+
 FRAMES_LIMIT = 50  # of a traceback
+_FIELDS = 16  # of a named tuple or a set, in which large bytes are looked for
 TEXT_LIMIT = 10_000  # characters of an exception's text
 
 
@@ -48,12 +57,53 @@ def text_of(error: Exception) -> str:
 
 
 def safe_repr(value: object, limit: int = 200) -> str:
-    """`repr` for logs and messages, cut to `limit` characters. Never raises."""
+    """`repr` for logs and messages, cut to `limit` characters. Never raises. It is fast even for a message of a gigabyte."""
     try:
-        text = repr(value)
+        text = repr(_Excerpt(limit).of(value))
     except BaseException as error:  # noqa: BLE001 -- the user's __str__ or __repr__ may raise anything
         text = f"<{type(value).__qualname__} whose repr raised {type(error).__name__}>"
     return replace_surrogates(text if len(text) <= limit else text[: limit - 1] + "…")
+
+
+class _Excerpt:
+    """Leaves out the parts of a value that its `repr` would show only after `limit` characters."""
+
+    def __init__(self, limit: int) -> None:
+        self._left = limit + 1
+
+    def of(self, value: Any) -> object:
+        kind = type(value)
+        self._left -= 1
+        if kind in (bytes, bytearray, str):
+            value = value[: max(0, self._left)]
+            self._left -= len(value)
+        elif kind is dict:
+            return {self.of(key): self.of(part) for key, part in self._some(value.items())}
+        elif kind in (list, tuple):
+            return kind(map(self.of, self._some(value)))
+        elif _has_large_field(value):  # its own `repr` may hide secrets, so no field is shown
+            return _Large(kind.__qualname__)
+        return value
+
+    def _some(self, members: Iterable[T]) -> Iterator[T]:
+        return takewhile(lambda _: self._left > 0, members)
+
+
+class _Large(str):
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return f"<a large {self}>"
+
+
+def _has_large_field(value: Any) -> bool:
+    if is_dataclass(value) and not isinstance(value, type):
+        parts = [getattr(value, field.name, None) for field in fields(value)]
+    elif isinstance(value, tuple | set | frozenset):
+        parts = list(islice(value, _FIELDS))
+    else:
+        return False
+    return has_large(parts) or any(map(_has_large_field, parts))
 
 
 def replace_surrogates(text: str) -> str:

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import gc
 import logging
-import re
 import resource
 import sys
 import time
@@ -44,7 +43,6 @@ CONFIG = ProcessConfig(
     peer_monitors=LIMIT,
 )
 LINKS = LinkConfig(heartbeat_timeout_s=60, handshake_s=2, message_limit_bytes=4 * 1024 * 1024)
-UNLIMITED = re.compile("invalid node names|invalid list of nodes")  # `Links.link_names` logs each such frame
 OWN = 2  # links and monitors that the victim makes itself; each task that it starts may add a link
 
 
@@ -261,7 +259,7 @@ def play(seed: int) -> float:
         logger.propagate = propagated
     assert not records.problems, records.problems[0]
     for text, count in records.counts.items():
-        assert count <= 3 * RECORDS_LIMIT or UNLIMITED.search(text), f"{count} log records of {text!r}"
+        assert count <= 3 * RECORDS_LIMIT, f"{count} log records of {text!r}"
     return longest_s
 
 

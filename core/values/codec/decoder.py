@@ -85,6 +85,7 @@ class Decoder:
         self._decoded: dict[int, dict[bytes, object]] = {code: {} for code in KEPT_CODES}
         # These describe the value that is being decoded.
         self._attachments: Sequence[bytes] = ()
+        self._used: set[int] = set()  # of the attachments
         self._limited = True
         self._depth = 0
         self._has_unknown = False
@@ -157,7 +158,7 @@ class Decoder:
     def _decode_carefully(self, data: bytes) -> Any:
         if len(data) > self.limit_bytes:
             raise DecodeError(f"{len(data)} bytes are over the limit of {self.limit_bytes}")
-        self._depth, self._guard = 0, None
+        self._depth, self._guard, self._used = 0, None, set()
         self._parts = Parts(self._elements_limit if len(data) > self._uncounted_bytes else sys.maxsize)
         return self._unpack_counting(data, self._parts)
 
@@ -337,6 +338,9 @@ class Decoder:
     def _attachment(self, number: object) -> bytes:
         if type(number) is not int or not 0 <= number < len(self._attachments):
             raise DecodeError("the value refers to an attachment that it does not have")
+        if number in self._used:  # otherwise, a small message could stand for any number of bytes
+            raise DecodeError("the value refers to an attachment twice")
+        self._used.add(number)
         return self._attachments[number]
 
 

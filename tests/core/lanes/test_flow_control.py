@@ -16,6 +16,7 @@ from quorate import (
     GenServer,
     LinkConfig,
     Node,
+    NodeDown,
     Pid,
     Process,
     Rate,
@@ -26,6 +27,7 @@ from quorate import (
 )
 from quorate.core import Channel
 from quorate.core.lanes import signal_sender
+from quorate.core.links.link import Link
 from quorate.jepsen_like import Simulation, simulate
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -224,6 +226,19 @@ def test_plain_code_is_refused_at_the_high_water_mark_or_beyond_the_reserve_or_w
                 await node.send_patiently(sink.pid, bytes(KIB))
                 assert node.link_stats()[sink.pid.node].signals.queued_bytes < 300 * KIB
             assert len(await sink.call(Sink.read)) == sum(counts) + 500
+
+    simulate(main)
+
+
+def test_a_peer_that_confirms_no_fragments_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Link, "_confirm", lambda self: None)
+
+    async def main() -> None:
+        async with pair() as (_, node, sink):
+            node.send(sink.pid, LARGE)
+            with pytest.raises(NodeDown):
+                await sink.within(20).call(Sink.read)
+            await node.connect(sink.pid.node)
 
     simulate(main)
 

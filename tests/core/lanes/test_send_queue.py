@@ -10,7 +10,14 @@ from hypothesis import strategies as st
 
 from quorate.core import Channel, DecodeError, pack, unpack
 from quorate.core.lanes.fragments import SLOTS, Assembly, announcement
-from quorate.core.lanes.send_queue import BATCH_SIGNALS, Outgoing, SendQueue
+from quorate.core.lanes.send_queue import (
+    BATCH_SIGNALS,
+    SHARED_WINDOW_BYTES,
+    WINDOW_BYTES,
+    Frame,
+    Outgoing,
+    SendQueue,
+)
 from quorate.core.values.frames import FRAME_BYTES, Internal
 
 LIMIT = 400_000
@@ -35,8 +42,15 @@ class Wire:
             self.queue.add(self.sent[-1])
         return number
 
+    def next_frame(self) -> Frame | None:
+        """The receiver confirms only when the sender waits for that."""
+        if (frame := self.queue.only_frame() or self.queue.next_frame()) is not None:
+            return frame
+        self.queue.confirm(self.assembly.received_bytes)
+        return self.queue.next_frame()
+
     def pass_on(self, frames: int = 10**9) -> None:
-        while frames and (frame := self.queue.next_frame()) is not None:
+        while frames and (frame := self.next_frame()) is not None:
             frames -= 1
             data = b"".join(frame.pieces)
             assert len(data) == frame.size <= FRAME_BYTES
@@ -99,7 +113,9 @@ def test_flows_and_the_line_take_turns() -> None:
     long, short = wire.send(1, 7, attached=390_000), wire.send(2, 7, attached=100_000)
     for _ in range(100):
         wire.send(3, 7, 60_000)
-    wire.pass_on(30)
+    for _ in range(30):
+        wire.pass_on(1)
+        wire.queue.confirm(wire.assembly.received_bytes)
     assert wire.arrived.index(short) < wire.arrived.index(long) < len(wire.arrived) < 30
 
 
@@ -109,7 +125,7 @@ def test_small_signals_leave_in_batches(held: bool) -> None:
     wire.send(1, 7, attached=int(held))
     for _ in range(1000):
         wire.send(1, 7)
-    wire.pass_on(8)
+    wire.pass_on(4 + 1000 // BATCH_SIGNALS)
     assert len(wire.arrived) == 1001
 
 
@@ -120,6 +136,18 @@ def test_large_signals_wait_until_the_receiver_has_room_for_them(count: int, siz
         wire.send(sender, 1, attached=size)
     wire.pass_on()
     assert len(wire.arrived) == count
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_fragments_are_only_a_window_ahead_of_the_receiver_and_other_signals_pass(shared: bool) -> None:
+    wire = Wire(1 << 30)
+    if shared:
+        wire.send(2, 7)
+    wire.send(1, 7, attached=2 * WINDOW_BYTES)
+    ahead = sum(frame.size for frame in iter(wire.queue.next_frame, None))
+    assert 0 <= ahead - (SHARED_WINDOW_BYTES if shared else WINDOW_BYTES) < FRAME_BYTES + 100
+    wire.send(2, 7)
+    assert wire.queue.waits_for_receiver and len(list(iter(wire.queue.next_frame, None))) == 1
 
 
 @contextlib.contextmanager
@@ -134,6 +162,7 @@ def allocating_at_most(size_bytes: int) -> Iterator[None]:
 
 def test_an_attachment_is_copied_only_into_its_place_at_the_receiver() -> None:
     data, queue, assembly, whole = bytes(8 << 20), SendQueue(1 << 30), Assembly(1 << 30), None
+    queue.confirm(len(data))
     with allocating_at_most(9 << 20):
         queue.add(Outgoing(b"x", 1 + len(data), attachments=[data]))
         assembly.begin(b"".join(getattr(queue.next_frame(), "pieces", ())))
