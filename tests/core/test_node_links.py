@@ -84,8 +84,9 @@ def test_calls_casts_and_messages_reach_processes_of_another_node(loop: str) -> 
             assert results == list(range(11, 511))
             large = b"x" * 5_000_000
             assert await ref.call(Counter.echo, large) == large
+            assert await ref.call(Counter.echo, larger := b"x" * 17_000_000) == larger
             with pytest.raises(TooLarge):
-                await ref.call(Counter.echo, b"x" * 17_000_000)
+                await ref.call(Counter.echo, "x" * 17_000_000)
             with pytest.raises(CallTimeout):
                 await ref.within(0.05).call(Counter.hang)
 

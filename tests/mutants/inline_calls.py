@@ -56,8 +56,8 @@ INLINE_CALLS = (
     Mutant(
         "a sleep(0) in the first step is swallowed",
         "scheduling/task_driver.py",
-        "return self._step(None) if awaited is _NOTHING else awaited",
-        "return self._step(None) if awaited is _NOTHING or awaited is None else awaited",
+        "        if awaited is not _NOTHING:\n            return awaited",
+        "        if awaited is not _NOTHING and awaited is not None:\n            return awaited",
         first=TURN,
     ),
     Mutant(
