@@ -181,7 +181,7 @@ class Incoming:
             # A caller that is no process has no other signals that its reply could overtake.
             pair = (to if cell is None else cell.pid.serial), (chain[-1].serial if chain else -reply_id)
             reply = RemoteReply(
-                self._codec, self._lane_to, reply_node or peer.name, reply_creation, reply_id, *pair
+                self._kernel, self._lane_to, reply_node or peer.name, reply_creation, reply_id, *pair
             )
         try:
             request = Request(method, *signals.arguments(args, kwargs), reply, chain)
@@ -216,7 +216,7 @@ class Incoming:
     def _on_start(
         self, peer: PeerState, name: str, reply_id: int, reply_creation: int, args: object, kwargs: object
     ) -> None:
-        reply = RemoteReply(self._codec, self._lane_to, peer.name, reply_creation, reply_id, 0, -reply_id)
+        reply = RemoteReply(self._kernel, self._lane_to, peer.name, reply_creation, reply_id, None, -reply_id)
         try:
             with self._kernel.quota.charging(peer.name):
                 started = self._remote.start_exported(name, *signals.arguments(args, kwargs))

@@ -5,6 +5,7 @@ from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
 from quorate.core.processes.calls import DownCallback, PendingCall
 from quorate.core.processes.cell import Cell
+from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.packing import pack
@@ -68,3 +69,10 @@ class PeerState:
 
     def pid(self, serial: int) -> Pid:
         return Pid(self.name, self.creation, serial)
+
+
+def suspend(kernel: Kernel, lane: SignalLane, sender: Pid | None, receiver: int | None) -> None:
+    """Have a process wait for room in a send queue, from its next `await` or message on. Plain tasks cannot be made to."""
+    cell = None if sender is None else kernel.find(sender)
+    if cell is not None and cell.wait_for_room():
+        lane.when_room(cell.pid.serial, receiver, cell.room_found)

@@ -32,7 +32,7 @@ from quorate.core.values.pid import NOCONNECTION, NOPROC, Alias, Down, MonitorRe
 from . import signals
 from .aftermath import Aftermaths
 from .incoming import Incoming, Starter
-from .peer_state import PeerState
+from .peer_state import PeerState, suspend
 from .pending_calls import PendingCalls
 from .remote_reply import RemoteReply
 from .signals import CALL, SEND
@@ -193,7 +193,7 @@ class RemoteProcesses:
                 payload, sender.serial if sender else 0, receiver, attachments, when_full
             )
             if full and when_full is WhenFull.WAIT:
-                self._suspend(peer, sender, receiver)
+                suspend(self.kernel, peer.lane, sender, receiver)
 
     def request(self, to: Pid | RemoteName, request: Request, when_full: WhenFull = WhenFull.WAIT) -> None:
         peer = self.peers.get(to.node) or self._begin(to.node)
@@ -228,7 +228,7 @@ class RemoteProcesses:
         if node:
             self._tell_forwarded(peer, node, creation, reply_id)
         elif full and caller is None and when_full is WhenFull.WAIT:  # a caller waits anyway
-            self._suspend(peer, sender, receiver)
+            suspend(self.kernel, peer.lane, sender, receiver)
 
     def _with_arguments(
         self, fields: list[Any], args: tuple[Any, ...], kwargs: Mapping[str, Any], attachments: list[bytes]
@@ -245,12 +245,6 @@ class RemoteProcesses:
         origin = self.peers.get(node)
         if origin is not None and origin.creation == creation and origin is not to:
             origin.post(0, -reply_id, [signals.FORWARDED, reply_id, creation, to.name])
-
-    def _suspend(self, peer: PeerState, sender: Pid | None, receiver: int | None) -> None:
-        """Have a process wait for room in the send queue, from its next `await` or message on. Plain tasks cannot be made to."""
-        cell = None if sender is None else self.kernel.find(sender)
-        if cell is not None and cell.wait_for_room():
-            peer.lane.when_room(cell.pid.serial, receiver, cell.room_found)
 
     def start(
         self, node: str, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any], pending: PendingCall
@@ -394,7 +388,7 @@ class RemoteProcesses:
         return (reply.node, reply.creation, reply.reply_id) if isinstance(reply, RemoteReply) else None
 
     def reply_to(self, origin: Origin) -> RemoteReply:
-        return RemoteReply(self.kernel.codec, self.lane_to, *origin)
+        return RemoteReply(self.kernel, self.lane_to, *origin)
 
     def expect(self, node: str, pending: PendingCall) -> int:
         """See `Remote`."""

@@ -4,8 +4,8 @@
     FRAGMENT   slot, u8 | the next bytes of one of these parts
     RECEIVED   the bytes of all fragments so far, u64; in the other direction
 
-Each large signal that is on its way has a slot, so the fragments of several can alternate. Their sizes add up to at most twice the
-limit of a message, which bounds the memory of the receiver.
+Each large signal that is on its way has a slot, so the fragments of several can alternate. The sizes of *long* ones, over 1 MiB, add
+up to at most twice the limit of a message, which bounds the memory of the receiver.
 """
 
 import struct
@@ -26,6 +26,11 @@ class Attached(bytes):
 def size_of(signal: bytes) -> int:
     """The bytes of a signal that has arrived, with its attachments."""
     return len(signal) + sum(map(len, signal.attachments)) if type(signal) is Attached else len(signal)
+
+
+def counted_bytes(size_bytes: int) -> int:
+    """The size of a long signal; 0 for others."""
+    return size_bytes if size_bytes > 1024 * 1024 else 0
 
 
 def announcement(slot: int, parts: Sequence[bytes]) -> bytes:
@@ -70,9 +75,9 @@ class Assembly:
         if slot >= SLOTS or slot in self._arriving or 0 in sizes:
             raise DecodeError(f"a large signal cannot begin in slot {slot}, or has an empty part")
         size = sum(sizes)
-        if size > self._limit_bytes or self._announced_bytes + size > 2 * self._limit_bytes:
+        if size > self._limit_bytes or self._announced_bytes + counted_bytes(size) > 2 * self._limit_bytes:
             raise DecodeError(f"a signal of {size} bytes is over the limit of {self._limit_bytes}")
-        self._announced_bytes += size
+        self._announced_bytes += counted_bytes(size)
         self._arriving[slot] = _Arriving(sizes)
 
     def add(self, payload: bytes) -> bytes | None:
@@ -95,7 +100,7 @@ class Assembly:
         if len(signal.parts) < len(signal.sizes):
             return None
         del self._arriving[payload[0]]
-        self._announced_bytes -= sum(signal.sizes)
+        self._announced_bytes -= counted_bytes(sum(signal.sizes))
         if len(signal.parts) == 1:
             return signal.parts[0]
         whole = Attached(signal.parts[0])

@@ -16,11 +16,12 @@ from collections.abc import Iterator, Sequence
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal
 from quorate.core.values.record import record
 
-from .fragments import SLOTS, announcement, cut
+from .fragments import SLOTS, announcement, counted_bytes, cut
 
 BATCH_SIGNALS = 40  # at most, because the receiver handles a batch without a pause
 WINDOW_BYTES = 1024 * 1024
 SHARED_WINDOW_BYTES = 128 * 1024
+_KEPT_SLOTS = 16
 _SHARED_FOR_BYTES = 4 * 1024 * 1024  # of fragments after the last frame of the line
 _SIGNALS = Channel.SIGNALS.value
 HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
@@ -36,10 +37,6 @@ class Outgoing:
     receiver: int | None = None
     attachments: Sequence[bytes] = ()
     alone: bool = False
-
-    @property
-    def large(self) -> bool:
-        return self.size > FRAME_BYTES or bool(self.attachments)
 
 
 @record(frozen=True, slots=True)
@@ -71,7 +68,8 @@ class SendQueue:
     """See the module. `limit_bytes` is the receiver's limit for a message."""
 
     def __init__(self, limit_bytes: int) -> None:
-        self.flow_bytes = 0  # in all flows
+        self.flow_bytes = 0  # in all flows ...
+        self.begun_bytes = 0  # ... of which these have left as fragments of incomplete signals
         self._frame_bytes = FRAME_BYTES
         self._weight = FRAME_BYTES // BATCH_SIGNALS  # each signal takes that much more room in a batch
         self._batch: list[bytes] = []  # the end of the line
@@ -83,9 +81,9 @@ class SendQueue:
         self._flow_is_next = False
         self._slots = list(range(SLOTS))  # free ones
         self._spare_bytes = 2 * limit_bytes  # that the receiver can take in further slots
-        self._without_slot: deque[_Flow] = deque()
+        self._without_slot = deque[_Flow](), deque[_Flow]()  # with short signals, and with long ones
         self._without_window: deque[_Flow] = deque()
-        self._fragment_bytes = 0  # that have left so far
+        self.fragment_bytes = 0  # that have left so far
         self.confirmed_bytes: float = 0  # that the receiver has
         self._shared_until = 0
 
@@ -100,6 +98,9 @@ class SendQueue:
 
     # -- adding --------------------------------------------------------------------------------------------
 
+    def is_large(self, signal: Outgoing) -> bool:
+        return signal.size > self._frame_bytes or bool(signal.attachments)
+
     def join_batch(self, payload: bytes, sender: int) -> bool:
         """A faster `add` for the usual signal. Returns False if it has done nothing."""
         if len(payload) > self._room or sender in self._flows:
@@ -113,7 +114,7 @@ class SendQueue:
         flow = flows and (flows.get(None) or flows.get(signal.receiver))
         if not flow:
             behind_others = bool(flows) and signal.receiver is None
-            if not behind_others and not signal.large:
+            if not behind_others and not self.is_large(signal):
                 self._add_small(signal)
                 return
             flow = _Flow(signal.sender, signal.receiver)
@@ -209,19 +210,20 @@ class SendQueue:
             else:
                 self._line_bytes -= first.size
                 self._flow_is_next = True
-                self._shared_until = self._fragment_bytes + _SHARED_FOR_BYTES
+                self._shared_until = self.fragment_bytes + _SHARED_FOR_BYTES
                 return first
         return None
 
     def _turn_of(self, flow: _Flow) -> Frame | None:
         """The next frame of a flow; None if it has to wait for a slot, or for the window."""
         signal = flow.signals[0]
-        if not signal.large:
+        without_slot = self._without_slot[bool(counted_bytes(signal.size))]
+        if flow.slot is None and not self.is_large(signal):
             frame = self._batch_of(flow)
-        elif flow.slot is None and (self._without_slot or not self._take_slot(flow)):
-            self._without_slot.append(flow)
+        elif flow.slot is None and (without_slot or not self._take_slot(flow)):
+            without_slot.append(flow)
             return None
-        elif self._fragment_bytes - self.confirmed_bytes >= self._window_bytes():
+        elif self.fragment_bytes - self.confirmed_bytes >= self._window_bytes():
             self._without_window.append(flow)
             return None
         else:
@@ -233,12 +235,12 @@ class SendQueue:
         return frame
 
     def _window_bytes(self) -> int:
-        return SHARED_WINDOW_BYTES if self._fragment_bytes < self._shared_until else WINDOW_BYTES
+        return SHARED_WINDOW_BYTES if self.fragment_bytes < self._shared_until else WINDOW_BYTES
 
     def _batch_of(self, flow: _Flow) -> Frame:
         signals, room = flow.signals, self._frame_bytes
         taken = [signals.popleft()]
-        while signals and not (taken[0].alone or signals[0].alone or signals[0].large):
+        while signals and not (taken[0].alone or signals[0].alone or self.is_large(signals[0])):
             room -= taken[-1].size + self._weight
             if signals[0].size > room:
                 break
@@ -247,10 +249,12 @@ class SendQueue:
         return _batched([signal.payload for signal in taken])
 
     def _take_slot(self, flow: _Flow) -> bool:
-        if not self._slots or flow.signals[0].size > self._spare_bytes:
+        """Long signals leave some slots to the others."""
+        long_bytes = counted_bytes(flow.signals[0].size)
+        if len(self._slots) <= (_KEPT_SLOTS if long_bytes else 0) or long_bytes > self._spare_bytes:
             return False
         flow.slot = self._slots.pop()
-        self._spare_bytes -= flow.signals[0].size
+        self._spare_bytes -= long_bytes
         return True
 
     def _fragment_of(self, flow: _Flow, signal: Outgoing) -> Frame:
@@ -262,15 +266,18 @@ class SendQueue:
             return Frame(Internal.BEGIN, [begin], len(begin), 0)
         data = next(flow.fragments)
         flow.sent_bytes += len(data)
-        self._fragment_bytes += len(data)
+        self.fragment_bytes += len(data)
+        self.begun_bytes += len(data)
         if complete := flow.sent_bytes == signal.size:
             flow.signals.popleft()
             self._count(flow, -signal.size - HELD_BYTES)
             flow.slot, flow.fragments, flow.sent_bytes = None, None, 0
+            self.begun_bytes -= signal.size
             self._slots.append(slot)
-            self._spare_bytes += signal.size
-            while self._without_slot and self._take_slot(self._without_slot[0]):
-                self._turns.append(self._without_slot.popleft())
+            self._spare_bytes += counted_bytes(signal.size)
+            for waiting in reversed(self._without_slot):
+                while waiting and self._take_slot(waiting[0]):
+                    self._turns.append(waiting.popleft())
         return Frame(Internal.FRAGMENT, [bytes([slot]), data], 1 + len(data), int(complete))
 
     def _end(self, flow: _Flow) -> None:

@@ -1,15 +1,12 @@
 """How signals are sent to a peer, and where they wait while there is no link."""
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from quorate.core.errors import Busy, TooLarge
-from quorate.core.values.frames import WhenFull
+from quorate.core.values.frames import FRAME_BYTES, WhenFull
 
 from .send_queue import HELD_BYTES, Outgoing
-
-log = logging.getLogger("quorate.links")
 
 RESERVE_BYTES = 64 * 1024 * 1024  # that may be queued beyond the high water mark
 
@@ -24,7 +21,7 @@ class Limits(Protocol):
     def high_water_bytes(self) -> int: ...
 
     @property
-    def low_water_bytes(self) -> int: ...
+    def low_water_bytes(self) -> int | None: ...
 
 
 class SignalLane(Protocol):
@@ -66,12 +63,15 @@ def too_large(peer: str, size_bytes: int, limit_bytes: int) -> TooLarge:
 class AwaitedLane:
     """Keeps signals until there is a link for them, and then sends them in order. See `SignalLane`."""
 
-    def __init__(self, peer: str, limits: Limits) -> None:
+    def __init__(self, peer: str, limits: Limits, limit_bytes: int | None = None) -> None:
         self._peer = peer
-        self._limits = limits
+        self._limit_bytes = limit_bytes or limits.message_limit_bytes
+        self._high_bytes = limits.high_water_bytes
         self._signals: list[Outgoing] = []
-        self._bytes = 0  # without the largest signal, which holds up nobody else once there is a link
-        self._largest = 0
+        self._bytes = [
+            0,
+            0,
+        ]  # of small and of large signals, which do not wait for each other once there is a link
         self._waiting: list[tuple[int, int | None, Callable[[], object]]] = []
         self._lane: SignalLane | None = None
         self._dropped = False
@@ -91,19 +91,22 @@ class AwaitedLane:
             return self._lane.send_signal(payload, sender, receiver, attachments, when_full)
         if self._dropped:
             return False
-        size, high = len(payload) + sum(map(len, attachments)), self._limits.high_water_bytes
-        if size > self._limits.message_limit_bytes:
-            raise too_large(self._peer, size, self._limits.message_limit_bytes)
-        if when_full is not WhenFull.OWED and self._bytes >= high + RESERVE_BYTES * (
+        size, high = len(payload) + sum(map(len, attachments)), self._high_bytes
+        if size > self._limit_bytes:
+            raise too_large(self._peer, size, self._limit_bytes)
+        large = size > FRAME_BYTES
+        over_bytes = (
+            self._bytes[large] - high - (2 * self._limit_bytes if large and when_full is WhenFull.WAIT else 0)
+        )
+        if when_full in (WhenFull.REFUSE, WhenFull.WAIT) and over_bytes >= RESERVE_BYTES * (
             when_full is WhenFull.WAIT
         ):
             raise Busy(
-                f"There is no link to {self._peer} yet, and {self._bytes + self._largest} bytes wait for it, so the message was not sent."
+                f"There is no link to {self._peer} yet, and {sum(self._bytes)} bytes wait for it, so the message was not sent."
             )
         self._signals.append(Outgoing(payload, size, sender, receiver, attachments))
-        self._bytes += min(size, self._largest)
-        self._largest = max(size, self._largest)
-        return max(self._bytes, size) >= high
+        self._bytes[large] += size + HELD_BYTES
+        return self._bytes[large] >= high and when_full is not WhenFull.REPLY
 
     def when_room(self, sender: int, receiver: int | None, callback: Callable[[], object]) -> None:
         if self._lane is not None:
@@ -115,7 +118,7 @@ class AwaitedLane:
 
     def is_full(self) -> bool:
         """Whether the signals that wait take as much memory as the high water mark allows."""
-        return self._bytes + HELD_BYTES * len(self._signals) >= self._limits.high_water_bytes
+        return sum(self._bytes) >= self._high_bytes
 
     def hold_incoming(self, held: bool) -> None:
         if self._lane is not None:
@@ -125,16 +128,21 @@ class AwaitedLane:
         if self._lane is not None:
             self._lane.fail(reason)
 
-    def linked(self, lane: SignalLane) -> None:
-        """The link is up: send what has waited, and from now on everything."""
+    def linked(self, lane: SignalLane) -> TooLarge | None:
+        """The link is up: send what has waited, and from now on everything.
+
+        If the peer's limit is too low for a signal, this stops there, and returns the error. The link then has to be closed, so that
+        the loss is noticed.
+        """
         self._lane = lane
         signals, self._signals = self._signals, []
-        for one in signals:
-            try:
-                lane.send_signal(one.payload, one.sender, one.receiver, one.attachments, WhenFull.OWED)
-            except TooLarge as error:  # the peer's limit is lower than this node's
-                log.error("a signal to %s was not sent: %s", self._peer, error)
         self._pass_on_waiting()
+        try:
+            for one in signals:
+                lane.send_signal(one.payload, one.sender, one.receiver, one.attachments, WhenFull.OWED)
+        except TooLarge as error:
+            return error
+        return None
 
     def drop(self) -> None:
         """No link can be made: drop all signals."""

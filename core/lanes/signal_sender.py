@@ -66,8 +66,9 @@ class SignalSender:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._context = Context()
-        self._limit_bytes = limit_bytes
-        self._high_bytes, self._low_bytes = limits.high_water_bytes, limits.low_water_bytes
+        self.limit_bytes = limit_bytes
+        self._high_bytes, low_bytes = limits.high_water_bytes, limits.low_water_bytes
+        self._low_bytes = self._high_bytes // 4 if low_bytes is None else low_bytes
         self._flows_limit_bytes = 2 * limit_bytes + self._high_bytes
         self._queue = SendQueue(limit_bytes)
         self._quick = False  # small signals need no checks
@@ -81,7 +82,7 @@ class SignalSender:
 
     @property
     def queued_bytes(self) -> int:
-        return self._queue.line_bytes + self._queue.flow_bytes
+        return self._queue.line_bytes + self._queue.flow_bytes - self._queue.begun_bytes
 
     @property
     def stalled_at(self) -> float | None:
@@ -92,9 +93,7 @@ class SignalSender:
         """Set or remove the cap. Frames become so small that the traffic is even, and the water marks exact."""
         self._throttle = None if rate is None else Throttle(rate)
         rate = rate or Rate()
-        frame_bytes = min(
-            FRAME_BYTES, rate.bytes_per_s * BURST_S / 2, self._high_bytes / 4, self._limit_bytes
-        )
+        frame_bytes = min(FRAME_BYTES, rate.bytes_per_s * BURST_S / 2, self._high_bytes / 4, self.limit_bytes)
         signals = min(BATCH_SIGNALS, rate.messages_per_s * BURST_S / 2)
         self._queue.set_sizes(max(LEAST_FRAME_BYTES, int(frame_bytes)), max(1, int(signals)))
         self._cancel_timer()
@@ -123,34 +122,43 @@ class SignalSender:
         sender, receiver, queue = signal.sender, signal.receiver, self._queue
         if self._diverted is not None:
             return self._diverted.send_signal(signal.payload, sender, receiver, signal.attachments, when_full)
-        if signal.size > self._limit_bytes:
-            raise too_large(self._peer, signal.size, self._limit_bytes)
+        if signal.size > self.limit_bytes:
+            raise too_large(self._peer, signal.size, self.limit_bytes)
         if self._stopped or (queue and not self._admits(signal, when_full)):
             return False
         queue.add(signal)
         self._schedule()
-        if queue.has_full_batch and not self._outlet.paused and self._throttle is None:
+        if queue.has_full_batch and not (signal.alone or self._outlet.paused or self._throttle):
             self._write_frame()  # now, so that the peer works on it while this node fills the next one
             self._outlet.flush()
         self._quick = queue.line_bytes < self._high_bytes
+        if when_full is WhenFull.REPLY:  # a server has other callers, so it waits only as a last resort
+            return (
+                queue.line_bytes >= self._high_bytes + RESERVE_BYTES // 2
+                or queue.flow_bytes >= self._flows_limit_bytes
+            )
         return queue.backlog(sender, receiver) >= self._high_bytes
 
     def _admits(self, signal: Outgoing, when_full: WhenFull) -> bool:
         """Whether there is room for a signal. Otherwise, raises `Busy` or closes the link."""
-        queue, pair = self._queue, (signal.sender, signal.receiver)
-        flow_bytes = queue.flow_bytes if signal.large or queue.is_held(*pair) else 0
-        if when_full is WhenFull.OWED:
-            over_bytes = max(
-                queue.line_bytes - self._high_bytes, flow_bytes - self._flows_limit_bytes - self._limit_bytes
-            )
-            if over_bytes >= 2 * RESERVE_BYTES:
+        queue, pair, large = self._queue, (signal.sender, signal.receiver), self._queue.is_large(signal)
+        flows_over_bytes = (
+            queue.flow_bytes if large or queue.is_held(*pair) else 0
+        ) - self._flows_limit_bytes
+        if when_full is WhenFull.OWED or (when_full is WhenFull.REPLY and not large):
+            if (
+                max(queue.line_bytes - self._high_bytes, flows_over_bytes - self.limit_bytes)
+                >= 2 * RESERVE_BYTES
+            ):
                 self.fail(f"the peer does not keep up: {self.queued_bytes} bytes of signals are queued")
             return not self._stopped
         if when_full is WhenFull.REFUSE:
-            full = queue.backlog(*pair) >= self._high_bytes
+            full = queue.backlog(*pair) >= self._high_bytes or flows_over_bytes >= 0
         else:
-            full = queue.backlog(*pair, first=False) >= self._high_bytes + RESERVE_BYTES
-        if full or flow_bytes >= self._flows_limit_bytes:
+            full = (
+                max(queue.backlog(*pair, first=False) - self._high_bytes, flows_over_bytes) >= RESERVE_BYTES
+            )
+        if full:
             self.counters.refused += 1
             raise Busy(
                 f"The send queue to {self._peer} is full ({self.queued_bytes} bytes), so the message was not sent. Wait for it "
@@ -255,13 +263,19 @@ class SignalSender:
             for callback in self._waiting.pop(pair, ()):
                 callback()
 
-    def stop(self, last_bytes: int = 0) -> None:
-        """Write up to `last_bytes` more, regardless of the rate. Drop the rest and all further signals, and wake all senders."""
+    def stop(self, last_bytes: int = 0) -> bool:
+        """Write up to `last_bytes` more, regardless of the rate. Drop the rest and all further signals, and wake all senders.
+
+        Returns whether the peer has yet to confirm fragments.
+        """
+        confirmed_bytes = self._queue.confirmed_bytes
         self._queue.confirm(inf)
         while self._queue and last_bytes > 0:
             last_bytes -= self._write_frame()
         self._stopped, self._quick = True, False
-        self._queue = SendQueue(self._limit_bytes)
+        unconfirmed = self._queue.fragment_bytes > confirmed_bytes
+        self._queue = SendQueue(self.limit_bytes)
         self._cancel_timer()
         if self._waiting:
             self._schedule()
+        return unconfirmed

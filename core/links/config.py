@@ -35,7 +35,7 @@ class LinkConfig:
     message_limit_bytes: int = 1025 * MIB  # 1 GiB and its envelope; the lower one of two nodes counts
     control_buffer_bytes: int = 16 * MIB  # send queue of the control lane; if it is full, frames are dropped
     high_water_bytes: int = 4 * MIB  # in the send queue of the signal lane, from which on senders wait ...
-    low_water_bytes: int = 1 * MIB  # ... until it is down to this
+    low_water_bytes: int | None = None  # ... until it is down to this; None: to a quarter
     signal_rate: Rate | None = None  # to each peer; signals beyond it wait in the send queue
     control_rate: Rate | None = None  # to each peer; large frames beyond it are dropped, and sent again later
     handshakes_limit: int = 128  # accepted connections in their handshake; one more replaces the oldest
@@ -72,7 +72,7 @@ class LinkConfig:
         for name in ("control_buffer_bytes", "high_water_bytes", "handshakes_limit", "clients_limit"):
             if getattr(self, name) < 1:
                 raise ConfigError(f"{name} must be 1 or more, not {getattr(self, name)}")
-        if not 0 <= self.low_water_bytes < self.high_water_bytes:
+        if not 0 <= (self.low_water_bytes or 0) < self.high_water_bytes:
             raise ConfigError(
                 f"low_water_bytes ({self.low_water_bytes}) must be 0 or more, and under high_water_bytes ({self.high_water_bytes})"
             )

@@ -351,8 +351,11 @@ class Connection(asyncio.Protocol):
     def closing(self) -> bool:
         return self._closing
 
-    def close(self, reason: str) -> None:
-        """Stop delivering frames, send what is queued within `close_s`, then close."""
+    def close(self, reason: str, *, linger: bool = False) -> None:
+        """Stop delivering frames, send what is queued within `close_s`, then close.
+
+        With `linger`, the peer closes first. If it still sent something, the system would answer with a reset, and discard the rest.
+        """
         if self._closing:
             return
         self._begin_closing(reason)
@@ -362,7 +365,10 @@ class Connection(asyncio.Protocol):
             self._seal()
         while self._chunks and not self._transport.is_closing():
             self._write(self._chunks.popleft())
-        self._transport.close()
+        if not linger:
+            self._transport.close()
+        elif not self._transport.is_closing():
+            self._transport.resume_reading()
         self._timer = self._clock.call_later(self._close_s, self._transport.abort)
 
     def abort(self, reason: str) -> None:

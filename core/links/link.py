@@ -223,7 +223,7 @@ class Link:
             and self._waiting is None
             and not self._owner.needs(self)
         ):
-            self._waiting = AwaitedLane(self.peer.name, self._config)
+            self._waiting = AwaitedLane(self.peer.name, self._config, self.signals.limit_bytes)
             self.signals.divert(self._waiting)
             self._signals.send(Internal.UNNEEDED, self._received.to_bytes(8, "big"))
 
@@ -425,11 +425,11 @@ class Link:
             self._timer = None
         self._assembly.clear()
         # All of it is copied to the transport now, so after an error, only a little is.
-        self.signals.stop(self._config.high_water_bytes + (0 if report else RESERVE_BYTES))
+        unconfirmed = self.signals.stop(self._config.high_water_bytes + (0 if report else RESERVE_BYTES))
         if tell:
             for connection in (self._control, self._signals):
                 connection.send(Internal.CLOSING, reason.encode()[:_REASON_LIMIT_BYTES])
-        for connection in (self._control, self._signals):
-            connection.close(reason)
+        self._control.close(reason)
+        self._signals.close(reason, linger=unconfirmed and not report)
         if report:
             self._owner.link_over(self, reason)

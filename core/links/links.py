@@ -398,9 +398,13 @@ class Links:
         self._dialing.linked(peer)
         log.info("%s: link to %s is up (creation %d)", self.name, peer.name, peer.creation)
         awaited = self._awaited.pop(peer.name, None)
-        if awaited is not None:
-            awaited.linked(link.signals)
+        refused = None if awaited is None else awaited.linked(link.signals)
+        if refused is not None:
+            link.signals.stop(endpoint.config.high_water_bytes)
         self._notify("link_up", self._listener.link_up, peer, link.signals)
+        if refused is not None:
+            log.error("%s: %s Later ones are dropped, too, and the link is closed", self.name, refused)
+            link.fail(f"a message was over the limit of {peer.name}")
         self._introduce(link)
         link.start()
 

@@ -179,17 +179,20 @@ class Cell:
         return self.kernel.mailboxes.admits(self, limit, message, len(mailbox))
 
     def wait_for_room(self) -> bool:
-        """Suspend the process from its next `await` or message on, because a send queue is full. False if it is already."""
+        """Suspend the process from its next `await` or message on, because a send queue is full. False if it is already, or cannot be."""
         suspended = self.kernel.scheduler.suspended
         if self.state != ALIVE or self.pid in suspended:
             return False
         suspended[self.pid] = []
         self.hold_messages(True)
-        return True
+        return self.pid in suspended
 
     def room_found(self) -> None:
-        """End `wait_for_room`."""
-        for waiter in self.kernel.scheduler.suspended.pop(self.pid):
+        """End `wait_for_room`, if the process waits. One that exits or is held does not, because that has time limits."""
+        waiters = self.kernel.scheduler.suspended.pop(self.pid, None)
+        if waiters is None:
+            return
+        for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
         if self.state == ALIVE:
@@ -341,6 +344,8 @@ class Cell:
         if self.state == ALIVE:
             self.state = EXITING
             self.reason = reason
+            if self.kernel.scheduler.suspended:
+                self.room_found()
             self.drop_mailbox()
 
     def drop_mailbox(self) -> None:

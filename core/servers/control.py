@@ -80,6 +80,8 @@ class Controlled(Runnable, Protocol):
 
     def drop_control(self) -> None: ...
 
+    def room_found(self) -> None: ...
+
     def reentrant_calls(self) -> int: ...
 
     def replaceable(self) -> bool: ...
@@ -167,6 +169,8 @@ class ProcessControl:
     def hold(self) -> None:
         """Start no further message until `release`. Messages that arrive wait in order."""
         self._held = True
+        if self._without_room:
+            self._cell.room_found()
 
     def release(self) -> None:
         """Continue with the mailbox."""
@@ -296,6 +300,8 @@ class ProcessControl:
         if not waits:
             self._wake()
             self._cell.drop_control()
+        elif self._held:
+            self._cell.room_found()
 
     def may_handle(self) -> bool:
         """Whether the next message may start."""

@@ -1,4 +1,4 @@
-"""A cluster of the version before is upgraded node by node, each on its data directory, while names and singletons are used."""
+"""A cluster of an earlier version is upgraded on its data directories: node by node if the protocol is the same, else all at once."""
 
 import asyncio
 import io
@@ -15,8 +15,10 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.demo.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
-BEFORE = "c7aa921075"
-"""The last commit whose formats the present code must read and speak: that of the last release, once there is one."""
+SPEAKS = "@@@"
+"""The last commit whose protocol the present code must speak: that of the last release, once there is one."""
+READS = "c7aa921075"
+"""The last commit whose data directories it must read. That one has protocol version 1."""
 
 PROGRAM = """
 import asyncio, contextlib, sys
@@ -118,12 +120,12 @@ class Running:
             pass
 
 
-@pytest.fixture(scope="module")
-def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture
+def before(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The code of the version before."""
-    archive = subprocess.run(["git", "archive", BEFORE], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this clone has no history back to {BEFORE}: `git fetch --unshallow`")
+        pytest.skip(f"this clone has no history back to {commit}: `git fetch --unshallow`")
     source = tmp_path_factory.mktemp("before")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(source, filter="fully_trusted")
@@ -147,6 +149,20 @@ def nodes(before: Path, tmp_path: Path) -> Iterator[dict[str, Running]]:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", [READS])
+def test_a_cluster_is_stopped_and_upgraded(nodes: dict[str, Running], tmp_path: Path) -> None:
+    names = list(nodes)
+    assert [node.ask("post 1") for node in nodes.values()] == ["1", "2", "3"]
+    for name in names:
+        nodes[name].stop()
+    for name in names:
+        nodes[name] = Running(name, names, ROOT, tmp_path)
+    assert [node.line() for node in nodes.values()] == ["ready"] * 3
+    assert [node.ask("post 1") for node in nodes.values()] == ["4", "5", "6"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [SPEAKS])
 def test_a_cluster_is_upgraded_node_by_node(nodes: dict[str, Running], tmp_path: Path) -> None:
     names = list(nodes)
     balance = 0

@@ -345,8 +345,8 @@ def test_the_links_and_monitors_that_a_lost_peer_has_made_are_removed_in_slices(
     async def main(stage: Stage) -> None:
         cell = stage.victim.kernel.cells[stage.targets[0].serial]
         link = await raw_link(VICTIM, raw_ident(ATTACKER))
-        for first in range(0, 1000, 250):
-            signals = [[op, number, cell.pid.serial, 1] for number in range(first, first + 250)]
+        for first in range(0, 1000, 50):
+            signals = [[op, number, cell.pid.serial, 1] for number in range(first, first + 50)]
             link.signals.write(encode_frame(Channel.SIGNALS, batch(signals)))
         await stage.settle()
         left = [len(cell.links or cell.monitored_by or ())]

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from quorate import (
     ExitSignal,
     GenServer,
     LinkConfig,
+    Name,
     Node,
     NodeDown,
     Pid,
@@ -23,10 +25,11 @@ from quorate import (
     Ref,
     RemoteName,
     ResultLost,
+    Singleton,
     TooLarge,
 )
 from quorate.core import Channel
-from quorate.core.lanes import signal_sender
+from quorate.core.lanes import signal_lane, signal_sender
 from quorate.core.links.link import Link
 from quorate.jepsen_like import Simulation, simulate
 
@@ -49,6 +52,10 @@ class Sink(GenServer):
     def make(self, size: int) -> bytes:
         return bytes(size)
 
+    def defer(self) -> Any:
+        self.asker = self.caller()
+        return self.asker.later()
+
     def leave(self) -> None:
         raise Exit("done", reply=LARGE)
 
@@ -64,6 +71,24 @@ class Source(GenServer):
     async def emit_later(self, to: Pid, message: object) -> None:
         await asyncio.sleep(0)
         self.emit(to, message)
+
+    async def terminate(self, reason: object) -> None:
+        await asyncio.sleep(0)
+        self.sent.append(-1)
+
+
+class Keeper(Singleton[int]):
+    def take_over(self, state: int | None) -> None:
+        self.count = state or 0
+
+    async def hand_over(self) -> int:
+        await asyncio.sleep(0)
+        return self.count
+
+    def emit(self, to: Pid) -> int:
+        self.process.send(to, bytes(6 * MIB))
+        self.count += 1
+        return self.count
 
 
 @asynccontextmanager
@@ -86,7 +111,9 @@ def test_other_senders_and_other_receivers_do_not_wait_for_a_large_message() -> 
             await source.call(Source.emit, sink.pid, LARGE)
             await source.call(Source.emit_later, sink.pid, "behind")
             assert await sink.within(1).call(Sink.read) == []
-            await sim.run_for(3)
+            await sim.run_for(1)
+            assert 0 < node.link_stats()[sink.pid.node].signals.queued_bytes < MIB
+            await sim.run_for(2)
             assert await sink.call(Sink.read) == [len(LARGE), "behind"]
             making = asyncio.ensure_future(sink.call(Sink.make, len(LARGE)))
             await sim.run_for(0.1)
@@ -221,11 +248,100 @@ def test_plain_code_is_refused_at_the_high_water_mark_or_beyond_the_reserve_or_w
                     while True:
                         send(sink.pid, bytes(KIB))
                         counts[index] += 1
-            assert 60 < counts[0] < 82 and 80 < counts[1] < 120
+            # In addition to the queue, the socket has taken some.
+            assert 60 < counts[0] < 300 and 80 < counts[1] < 120
             for _ in range(500):
                 await node.send_patiently(sink.pid, bytes(KIB))
                 assert node.link_stats()[sink.pid.node].signals.queued_bytes < 300 * KIB
             assert len(await sink.call(Sink.read)) == sum(counts) + 500
+
+    simulate(main)
+
+
+def test_a_suspended_server_cleans_up_without_waiting_for_room() -> None:
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (sim, node, sink):
+            source = await node.start(Source, sent := list[int]())
+            await source.call(Source.emit, sink.pid, LARGE)
+            node.exit(source.pid, "shutdown")
+            await sim.run_for(0.1)
+            assert sent == [1, -1]
+
+    simulate(main)
+
+
+def test_a_suspended_singleton_hands_over_without_waiting_for_room() -> None:
+    async def main() -> None:
+        async with pair() as (sim, node, sink):
+            for short in sim.names:
+                sim.node(short).export(Keeper)
+            ref = await node.singletons.get(Name(Keeper, "keeper"), pin=node.name)
+            assert await ref.call(Keeper.emit, sink.pid) == 1
+            await node.singletons.move("keeper", sink.pid.node)
+            await sim.run_for(2)
+            assert sim.node("n2").singletons.pid_of("keeper") is not None
+
+    simulate(main)
+
+
+def test_a_reply_for_a_server_comes_after_the_messages_of_the_process_that_replies() -> None:
+    seen: list[object] = []
+
+    async def caller(self: Process, sink: Ref[Sink]) -> None:
+        await sink.call(Sink.defer)
+        seen.append(type(await self.receive(timeout_s=0)))
+
+    async def worker(self: Process, to: Pid, server: Sink) -> None:
+        self.send(to, LARGE)
+        server.asker.reply(None)
+
+    async def main() -> None:
+        async with pair() as (sim, node, sink):
+            asking, there = node.spawn(caller, sink), sim.node("n2")
+            await sim.run_for(0.1)
+            there.spawn(worker, asking, await there.control(sink.pid).run(lambda server: server))
+            await sim.run_for(4)
+            assert seen == [bytes]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("size", [10 * KIB, 20 * KIB], ids=["batches", "fragments"])
+def test_a_server_with_too_many_replies_is_slowed_down_and_all_arrive(
+    size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(signal_sender, "RESERVE_BYTES", 200 * KIB)
+
+    async def main() -> None:
+        async with pair(replace(SMALL_QUEUE, message_limit_bytes=100 * KIB)) as (_, _node, sink):
+            assert (
+                await asyncio.gather(*[sink.call(Sink.make, size) for _ in range(100)]) == [bytes(size)] * 100
+            )
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_what_waits_for_a_link_refuses_no_small_message_and_leaves_no_silent_gap(
+    fits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(signal_lane, "RESERVE_BYTES", MIB)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, members=2, start=False) as sim:
+            for short in sim.names:
+                low = short == "n3" and not fits
+                sim.configure(short, links=replace(SMALL_QUEUE, message_limit_bytes=MIB if low else 8 * MIB))
+                sim.restart(short)
+            _, node, there = await asyncio.gather(*map(sim.up, sim.names))
+            sink = await there.start(Sink)
+            assert there.name not in node.nodes()
+            node.watch(sink.pid, (downs := list[Down]()).append)
+            for message in (1, LARGE, LARGE, 3):
+                node.send(sink.pid, message)
+            await sim.run_for(3)
+            assert await sink.call(Sink.read) == ([1, len(LARGE), len(LARGE), 3] if fits else [1])
+            assert [down.reason for down in downs] == ([] if fits else ["noconnection"])
 
     simulate(main)
 
@@ -279,6 +395,15 @@ def test_a_cap_shapes_the_signals_to_a_peer(rate: Rate, size: int, per_s: int, c
             assert 4 * per_s <= stats.messages_sent - before <= 4.5 * per_s and 3 < stats.throttled_s < 5
             node.limit_rate(peer, None)
             assert len(await sink.within(2).call(Sink.read)) == 10 * per_s
+
+    simulate(main)
+
+
+def test_under_a_low_cap_a_medium_message_is_no_burst() -> None:
+    async def main() -> None:
+        async with pair(LinkConfig(signal_rate=Rate(bytes_per_s=4000))) as (_, node, sink):
+            await (await node.start(Source, [])).call(Source.emit, sink.pid, bytes(60 * KIB))
+            assert await sink.within(1).call(Sink.read) == []
 
     simulate(main)
 

@@ -20,7 +20,7 @@ from quorate.core.lanes.send_queue import (
 )
 from quorate.core.values.frames import FRAME_BYTES, Internal
 
-LIMIT = 400_000
+LIMIT = 1_500_000
 
 
 class Wire:
@@ -72,11 +72,11 @@ sends = st.tuples(
     st.integers(0, 2),
     st.sampled_from([0, 1, 1, 2, None]),
     st.sampled_from([0, 0, 0, 30_000, FRAME_BYTES - 5, FRAME_BYTES - 4, 140_000]),
-    st.sampled_from([0, 0, 0, 250_000]),
+    st.sampled_from([0, 0, 0, 250_000, 1_100_000]),
 )
 
 
-@settings(max_examples=200)
+@settings(max_examples=100)
 @given(st.lists(sends | st.integers(1, 6), max_size=50))
 def test_all_signals_arrive_and_those_of_a_pair_in_order(
     steps: list[tuple[int, int | None, int, int] | int],
@@ -129,13 +129,22 @@ def test_small_signals_leave_in_batches(held: bool) -> None:
     assert len(wire.arrived) == 1001
 
 
-@pytest.mark.parametrize(("count", "size"), [(3 * SLOTS, 1), (5, 390_000)])
+@pytest.mark.parametrize(("count", "size"), [(3 * SLOTS, 1), (5, 1_900_000)])
 def test_large_signals_wait_until_the_receiver_has_room_for_them(count: int, size: int) -> None:
-    wire = Wire()
+    wire = Wire(2_000_000)
     for sender in range(count):
         wire.send(sender, 1, attached=size)
     wire.pass_on()
     assert len(wire.arrived) == count
+
+
+def test_a_medium_signal_does_not_wait_for_the_end_of_long_ones() -> None:
+    wire, long = Wire(1 << 30), bytes(1 << 21)
+    for sender in range(SLOTS):
+        wire.queue.add(Outgoing(b"x", 1 + len(long), 1 + sender, 1, [long]))
+    medium = wire.send(0, 1, 70_000)
+    wire.pass_on(5 * SLOTS)
+    assert wire.arrived == [medium]
 
 
 @pytest.mark.parametrize("shared", [False, True])

@@ -17,6 +17,7 @@ from quorate.core.values.frames import Channel, Internal, encode_frame
 from quorate.core.values.packing import pack
 from tests.core.links.support import (
     COOKIE,
+    PATIENCE_S,
     Knot,
     Recorder,
     both_loops,
@@ -154,6 +155,31 @@ def test_messages_that_take_long_to_handle_leave_time_to_others_and_all_arrive(
     run_on(loop, main())
 
 
+@both_loops
+def test_a_node_that_stops_delivers_large_messages_although_receipts_still_arrive(loop: str) -> None:
+    async def main() -> None:
+        a, b = names_of("ab")
+        left, right = Knot(a, seeds=[b], config=LinkConfig(close_s=PATIENCE_S)), Knot(b, config=LinkConfig())
+        async with running(right):
+            async with running(left):
+                await left.until_linked(b)
+                await right.until_linked(a)
+                # The peer hears of the stop only on the signal lane, so it goes on confirming.
+                [link] = right.links._peers.links()
+                assert link._control._transport is not None
+                link._control._transport.pause_reading()
+                left.links.send(b, Channel.SIGNALS, bytes(3 * MIB))
+                stopping = asyncio.ensure_future(left.links.stop())
+                await right.recorder.until(
+                    lambda: bool(right.recorder.received_by or right.recorder.downs(a))
+                )
+                link.close("done")
+                await stopping
+            assert right.recorder.received_by[a, Channel.SIGNALS] == [bytes(3 * MIB)]
+
+    run_on(loop, main())
+
+
 def test_nothing_is_sent_to_a_peer_that_is_closing_the_link() -> None:
     """Its system would answer with a reset, and what this node has not read yet would be lost."""
 
@@ -250,7 +276,7 @@ def test_a_peer_that_does_not_read_makes_signals_busy_and_drops_control_messages
             link.control.transport.pause_reading()
             with pytest.raises(Busy, match=r"send queue to b@.* is full"):
                 for _ in range(1000):
-                    knot.links.send("b@127.0.0.1:1", Channel.SIGNALS, b"s" * 100 * KIB)
+                    knot.links.send("b@127.0.0.1:1", Channel.SIGNALS, b"s" * 50 * KIB)
                     await asyncio.sleep(0)
             results = []
             for _ in range(200):
