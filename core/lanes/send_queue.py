@@ -18,7 +18,7 @@ from quorate.core.values.record import record
 
 from .fragments import SLOTS, announcement, counted_bytes, cut
 
-BATCH_SIGNALS = 40  # at most, because the receiver handles a batch without a pause
+BATCH_SIGNALS = 64  # at most, so that the receiver can begin while the sender fills the next batch
 WINDOW_BYTES = 1024 * 1024
 SHARED_WINDOW_BYTES = 128 * 1024
 _KEPT_SLOTS = 16

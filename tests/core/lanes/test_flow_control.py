@@ -242,14 +242,15 @@ def test_plain_code_is_refused_at_the_high_water_mark_or_beyond_the_reserve_or_w
 
     async def main() -> None:
         async with pair(SMALL_QUEUE) as (_, node, sink):
-            counts = [0, 0]
+            counts, queued = [0, 0], []
             for index, send in enumerate((node.send_nowait, node.send)):
                 with pytest.raises(Busy, match="was not sent"):
                     while True:
                         send(sink.pid, bytes(KIB))
                         counts[index] += 1
-            # In addition to the queue, the socket has taken some.
-            assert 60 < counts[0] < 300 and 80 < counts[1] < 120
+                queued.append(node.link_stats()[sink.pid.node].signals.queued_bytes)
+            assert 64 * KIB <= queued[0] < 180 * KIB  # the transport's buffer counts, too
+            assert 80 * KIB < queued[1] - queued[0] < 120 * KIB
             for _ in range(500):
                 await node.send_patiently(sink.pid, bytes(KIB))
                 assert node.link_stats()[sink.pid.node].signals.queued_bytes < 300 * KIB

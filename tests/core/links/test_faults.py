@@ -186,9 +186,11 @@ def test_heartbeats_go_over_both_lanes_while_nothing_else_does() -> None:
             for _ in range(3):
                 clock.advance(0.5)
                 await turns(5)
-            for lane in (link.control, link.signals):
-                await lane.until(15)
-                assert link.frames(lane) == [(Internal.HEARTBEAT, b"")] * 3
+            for lane, size in ((link.control, 24), (link.signals, 0)):  # the times for the skew
+                await lane.until(3 * (5 + size))
+                assert [(channel, len(data)) for channel, data in link.frames(lane)] == [
+                    (Internal.HEARTBEAT, size)
+                ] * 3
             await link.close()
 
     run_on("asyncio", main())
