@@ -210,6 +210,7 @@ def connect(
     cookie: Cookie | None = None,
     tls: TLSArgument = None,
     exports: Sequence[Any] = (),
+    roles: Sequence[str] = (),
     preset: Preset | str = Preset.LAN,
     ready_s: float = 30.0,
     tune_gc: bool = True,
@@ -220,6 +221,7 @@ def connect(
     `~/.quorate.cookie`. `exports` are the types of messages and results. `preset` is that of the cluster. For
     `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
     are used, if they are set. The certificate must name `client-*@127.0.0.1`, as that of `quorate certs make client` does.
+    Members with `Topology.by_role` accept the client only if one of its `roles` is in a pair with one of theirs.
 
     `async with` gives a `Node`, and `with` a `SyncClient`. The node runs no singletons, and needs no port that others can
     reach. Entering raises `NoQuorum` after `ready_s` seconds, `CookieMismatch`, `TLSMismatch` and `ConfigError`.
@@ -236,6 +238,7 @@ def connect(
             tls=tls or resolve_tls(env=os.environ),
             cluster=cluster,
             exports=exports,
+            roles=roles,
             preset=preset,
             weight=0,
             tune_gc=tune_gc,

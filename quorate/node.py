@@ -259,7 +259,7 @@ class Node(ProcessNode):
         self._weight = 0.0 if self._hidden else weight
         self._labels = checked_labels(roles, zone, version, tags or {})
         here = NodeInfo(self.name, frozenset(roles), zone, dict(self._labels.tags), self._setup.keeps_log)
-        self._topology = TopologyKeeper(policy, here)
+        self._topology = TopologyKeeper(policy, here, self._setup.contacts)
         self._to_start = tuple(applications)
         for thing in exports:
             self.export(thing)

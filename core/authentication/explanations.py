@@ -20,6 +20,7 @@ _NOT_TLS = (
     "WRONG_VERSION_NUMBER",
     "RECORD_LAYER_FAILURE",
 )  # what OpenSSL says about other bytes, by its version
+_UNKNOWN_CA = (18, 19, 20, 21)  # OpenSSL's X509_V_ERR codes for a chain that ends in no trusted CA
 _BOTH = "use TLS on both sides (tls=, or --tls-cert, --tls-key and --tls-ca), or on neither"
 
 
@@ -29,6 +30,11 @@ def connect_error(address: Address, error: Exception) -> LinkError:
         problem = LinkError(f"nothing listens at {address}: the node is not running, or has another name")
         problem.refused = True
         return problem
+    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _UNKNOWN_CA:
+        return TLSMismatch(
+            f"the certificate of {address} is from a CA that this side does not trust ({error.verify_message}): "
+            "give both sides the same CA (--tls-ca), and certificates from it"
+        )
     if isinstance(error, ssl.SSLCertVerificationError):
         return TLSMismatch(
             f"the certificate of {address} is invalid ({error.verify_message}): that node needs a current one, "

@@ -79,13 +79,16 @@ class TLS:
 
     def _load(self) -> None:
         cert, key, ca = self.files
+        for what, path in (("certificate", cert), ("key", key), ("CA", ca)):
+            if not file_stamp(path):
+                raise ConfigError(f"cannot find the {what} {path}: correct the path")
         try:
             server, client = (tls_context(cert, key, ca, server=side) for side in (True, False))
             certificate = _rehearse(server, client)
         except ssl.SSLCertVerificationError as error:
             raise ConfigError(
-                f"peers that trust {ca} would refuse the certificate {cert} ({error.verify_message}): use a current "
-                "certificate of that CA, valid for both servers and clients"
+                f"peers that trust {ca} would refuse the certificate {cert} ({error.verify_message}): give the file of "
+                "the CA that has signed it, or use a current certificate of this CA, valid for both servers and clients"
             ) from error
         except OSError as error:
             raise ConfigError(
@@ -126,9 +129,9 @@ def resolve_tls(
     if all(files):
         return TLS(*files)
     if any(files):
-        raise ConfigError(
-            f"TLS needs all three of --tls-cert, --tls-key and --tls-ca (or {', '.join(VARIABLES)}), but some are missing"
-        )
+        options = zip(("--tls-cert", "--tls-key", "--tls-ca"), VARIABLES, files, strict=True)
+        missing = ", ".join(f"{option} (or {name})" for option, name, file in options if not file)
+        raise ConfigError(f"TLS needs all three of a certificate, its key and the CA; missing: {missing}")
     return None
 
 

@@ -28,6 +28,7 @@ from quorate.core.authentication.handshake import (
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import (
     ConfigError,
+    CookieMismatch,
     HandshakeFailed,
     LinkError,
     LinkForbidden,
@@ -436,7 +437,9 @@ class Dialer:
         absent = type(error) is LinkError
         if str(error) != target.last_logged and (not absent or now - target.failing_since >= ABSENT_S):
             target.last_logged = str(error)
-            log.warning("%s: %s (this node keeps trying)", self._endpoint.name, error)
+            # After these errors, `Node.connect` or `Node.ready` gives up.
+            goes_on = target.lasting and not isinstance(error, LinkForbidden | CookieMismatch | TLSMismatch)
+            log.warning("%s: %s%s", self._endpoint.name, error, " (this node keeps trying)" * goes_on)
 
     async def _dial(self, target: Target) -> bool:
         """Make one link. Returns False if the address is this node's own. Raises `LinkError`, `Abandoned`."""

@@ -97,7 +97,8 @@ def why_not_whole(kind: Any, names: tuple[str, ...]) -> str | None:
     if not _is_frozen(kind):
         return "the sender and the receiver share a message, so its class needs frozen=True"
     if is_model(kind):
-        return "its private attributes would be lost" if kind.__private_attributes__ else None
+        lost = "its private attributes would be lost; make them fields, or export quorate.register_type(...) for it"
+        return lost if kind.__private_attributes__ else None
     try:
         inspect.signature(kind).bind(**dict.fromkeys(names))
     except TypeError as error:

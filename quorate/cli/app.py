@@ -149,9 +149,14 @@ def node(
     weight: Annotated[float, typer.Option(help="The node's share of the singletons; 0 for none.")] = 1.0,
     roles: Annotated[
         list[str] | None,
-        typer.Option(help="What this node is for, such as web,jobs; for `quorate members`.", metavar="NAMES"),
+        typer.Option(
+            help="What this node is for, such as web,jobs; for placement, --topology and `quorate members`.",
+            metavar="NAMES",
+        ),
     ] = None,
-    zone: Annotated[str, typer.Option(help="Where this node runs; for `quorate members`.")] = "",
+    zone: Annotated[
+        str, typer.Option(help="Where this node runs; for placement, --topology and `quorate members`.")
+    ] = "",
     app_version: Annotated[
         str, typer.Option(help="The version of your application; for `quorate members`.")
     ] = "",

@@ -53,6 +53,14 @@ def issue(directory: Path, names: Sequence[str], *, days: float = 365) -> list[t
     patterns = [CLIENTS if name == "client" else name for name in names]
     for pattern in patterns:
         NodeName.parse(pattern.replace("*", "x"), own=True)
+    stems = [re.sub(r"[^\w.@-]", "_", name) for name in names]
+    owners: dict[str, str] = {}
+    for stem, pattern in zip(stems, patterns, strict=True):
+        path, wanted = directory / f"{stem}.pem", pattern.removesuffix(":0")
+        if (owner := owners.setdefault(stem, _named_in(path) or wanted)) != wanted:
+            raise ConfigError(
+                f"{path} would be the file of both {owner} and {wanted}, so nothing was made: use another --dir for one"
+            )
     directory.mkdir(parents=True, exist_ok=True)
     ca = directory / "ca.pem"
     if ca.exists() and not (directory / "ca.key").exists():
@@ -63,12 +71,25 @@ def issue(directory: Path, names: Sequence[str], *, days: float = 365) -> list[t
     if not ca.exists():
         write_file(ca, _certificate(ca_key, ca_key, None, CA_DAYS))
     made = []
-    for name, pattern in zip(names, patterns, strict=True):
-        stem = re.sub(r"[^\w.@-]", "_", name)
+    for stem, pattern in zip(stems, patterns, strict=True):
         cert, key = directory / f"{stem}.pem", directory / f"{stem}.key"
         write_file(cert, _certificate(_key(key), ca_key, pattern.removesuffix(":0"), days))
         made.append((cert, key, ca))
     return made
+
+
+def _named_in(path: Path) -> str | None:
+    """Return the nodes that a certificate names, or None if the file is missing or invalid."""
+    from cryptography import x509
+
+    try:
+        extensions = x509.load_pem_x509_certificate(read_file(path)).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, ValueError, x509.ExtensionNotFound):
+        return None
+    return ", ".join(
+        uri.removeprefix(SCHEME) for uri in names.get_values_for_type(x509.UniformResourceIdentifier)
+    )
 
 
 def _key(path: Path) -> "EllipticCurvePrivateKey":

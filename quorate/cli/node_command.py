@@ -16,6 +16,7 @@ from typing import Any, cast
 from quorate.cluster_store import Role
 from quorate.consensus import StoreError
 from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp, Timer
+from quorate.core.links.link import UNNEEDED
 from quorate.core.runtime.real import RealClock
 from quorate.core.runtime.systemd import ServiceManager
 from quorate.discovery import parse
@@ -290,6 +291,8 @@ class _Serving:
     def _node_event(self, event: NodeUp | NodeLost) -> None:
         if isinstance(event, NodeUp):
             self._events.tell("node_up", f"linked to {event.node}", peer=event.node)
+        elif UNNEEDED in event.reason:  # the reason of the peer is quoted
+            self._events.tell("node_down", f"closed the idle link to {event.node}", peer=event.node)
         else:
             self._events.tell("node_down", f"lost the link to {event.node}: {event.reason}", peer=event.node)
 

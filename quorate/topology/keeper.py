@@ -20,9 +20,9 @@ _MESH = "topology"  # the user of the links that are kept
 
 
 class TopologyKeeper:
-    """Implements `LinkPolicy` for the node `here`. Raises `ConfigError`."""
+    """Implements `LinkPolicy` for the node `here`, which finds its cluster through `contacts`. Raises `ConfigError`."""
 
-    def __init__(self, topology: Topology, here: NodeInfo) -> None:
+    def __init__(self, topology: Topology, here: NodeInfo, contacts: Collection[str] = ()) -> None:
         if here.keeps_log and not topology.listed:
             raise ConfigError(
                 f"{here.name} keeps the log, so other nodes have to know it, and it cannot be hidden: start it without a "
@@ -39,6 +39,7 @@ class TopologyKeeper:
         self._replicas: Callable[[], Collection[str]] = tuple
         self._watch: Watch | None = None
         self._raised = False
+        self._contacts = set(contacts)  # without those that were warned of
 
     def start(self, links: Links, members: Members, replicas: Callable[[], Collection[str]]) -> None:
         """The store is open. `replicas()` are the nodes that keep its log."""
@@ -58,7 +59,15 @@ class TopologyKeeper:
             return True
         if description is not None:
             there = _described(name, description)
-            return there is not None and self._allows(there)
+            allowed = there is not None and self._allows(there)
+            if not allowed and name in self._contacts:  # with the log, it would be allowed
+                self._contacts.remove(name)
+                log.warning(
+                    "%s keeps its store in memory or is only a member, so %s cannot join it. Start it with a data directory",
+                    name,
+                    self.here.name,
+                )
+            return allowed
         member = None if self._members is None else self._members.get(name)
         return member is None or self._allows(self._listed(member))
 

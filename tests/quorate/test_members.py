@@ -196,3 +196,32 @@ def test_a_member_that_other_machines_cannot_reach_is_a_warning(
 ) -> None:
     warn_of_loopback(name, cluster)
     assert ("loopback" in caplog.text) == warned
+
+
+def test_a_member_with_a_topology_is_told_that_its_contact_has_no_data_directory(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def main() -> None:
+        (a,) = await names("a")
+        alone = quorate.Node(a, cookie="a cookie for tests", preset="local")
+        async with alone, worker([a], roles=["web"], topology="roles:web+jobs") as one:
+            with pytest.raises(quorate.NotConnected):
+                await one.connect(a)
+        assert caplog.text.count(f"{a} keeps its store in memory") == 1
+        assert "keeps trying" not in caplog.text
+
+    run(main())
+
+
+def test_a_client_with_a_role_reaches_members_that_link_by_role(tmp_path: Path) -> None:
+    async def main() -> None:
+        (a,) = await names("a")
+        async with (
+            node(a, [], tmp_path),
+            worker([a], roles=["web"], topology="roles:web+console") as web,
+            quorate.connect([a], cookie="a cookie for tests", preset="local", roles=["console"]) as client,
+        ):
+            await client.connect(web.name)
+            assert web.name in client.nodes()
+
+    run(main())

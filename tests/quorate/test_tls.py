@@ -105,3 +105,20 @@ def test_a_node_without_tls_warns_once_if_it_listens_beyond_loopback(
 
     asyncio.run(run())
     assert caplog.text.count("without TLS") == warnings
+
+
+def test_missing_files_and_options_are_named(tmp_path: Path) -> None:
+    cert, _, ca = certs.issue(tmp_path, ["client"])[0]
+    with pytest.raises(quorate.ConfigError, match=r"cannot find the key \S*nope.key:"):
+        quorate.TLS(cert, tmp_path / "nope.key", ca)
+    with pytest.raises(quorate.ConfigError, match=r"missing: --tls-key \(or QUORATE_TLS_KEY\)$"):
+        Credentials(tls_cert=cert, tls_ca=ca).tls()
+
+
+def test_certs_make_never_replaces_the_certificate_of_another_name(tmp_path: Path) -> None:
+    with pytest.raises(quorate.ConfigError, match="nothing was made"):
+        certs.issue(tmp_path, ["web@*", "web@_"])
+    assert not list(tmp_path.iterdir())
+    assert certs.issue(tmp_path, ["web@*"]) == certs.issue(tmp_path, ["web@*"])
+    with pytest.raises(quorate.ConfigError, match="nothing was made"):
+        certs.issue(tmp_path, ["web@_"])

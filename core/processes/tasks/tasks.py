@@ -12,6 +12,7 @@ from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCalla
 from quorate.core.processes.calls import Origin, Request
 from quorate.core.processes.kernel import Kernel, node_itself
 from quorate.core.scheduling.call_context import current_process
+from quorate.core.values.address import NodeName
 from quorate.core.values.pid import SHUTDOWN, Pid
 from quorate.core.values.text import exception_parts
 
@@ -151,14 +152,14 @@ class Tasks:
 
         The nodes may include this one; one that is named twice is called once. A task is shut down if its result is late,
         if the link to its node is lost, or if the caller is cancelled. This method does not wait for that.
-        Raises `ConfigError` if `fn` is not exported here. The errors of single nodes are in the results.
+        Raises `ConfigError` if `fn` is not exported here, or a name is invalid. The errors of single nodes are in the results.
         """
         if isinstance(nodes, str):
             raise TypeError(f"nodes must be a list of node names, not one string: use {[nodes]}")
         if timeout_s is not None and not timeout_s > 0:
             raise ValueError(f"timeout_s must be over 0 seconds, not {timeout_s:g}")
         self._kernel.exports.name_of(fn)
-        names = list(dict.fromkeys(nodes))
+        names = list(dict.fromkeys(map(_checked_name, nodes)))
         return await call_all(
             self._kernel.clock, names, lambda node: self.on(node)._call(fn, args), timeout_s
         )
@@ -305,6 +306,15 @@ class Tasks:
 def _fit(number: int, owner: Pid | None) -> bool:
     """Whether signals can carry these numbers."""
     return all(0 <= one < 2**63 for one in ((number, owner.creation, owner.serial) if owner else (number,)))
+
+
+def _checked_name(node: object) -> str:
+    if not isinstance(node, str):
+        raise TypeError(
+            f"nodes must be node names, not {type(node).__name__}: for members, use [one.node for one in node.members()]"
+        )
+    NodeName.parse(node, own=True)
+    return node
 
 
 def _try_to_stop(kernel: Kernel, node: str, number: int) -> None:

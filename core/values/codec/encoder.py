@@ -23,6 +23,11 @@ Pack = Callable[[object], bytes]
 _BUFFER_BYTES = 64 * 1024  # of a kept packer, whose buffer never shrinks
 _DATETIME, _LOCAL_DATETIME = int(Code.DATETIME), int(Code.LOCAL_DATETIME)
 _new: Any = tuple.__new__  # the constructor of `ExtType` takes three times as long
+_NOT_EXPORTED = "not exported; export it on both nodes with node.export()"
+_NOT_SUPPORTED = (
+    "not supported; use plain values, or an exported frozen dataclass, msgspec struct or pydantic model, "
+    "or export quorate.register_type(...) for it"
+)
 
 
 class Encoder:
@@ -191,8 +196,7 @@ class Encoder:
             return None
         to_plain: ToPlain
         if (registered := self._messages.registration(kind)) is not None:
-            pack = registered.pack
-            code, to_plain = Code.REGISTERED, lambda value: [name, pack(value)]
+            code, to_plain = Code.REGISTERED, _registered_to_plain(name, registered.pack)
         elif issubclass(kind, Exception):
             return None
         elif issubclass(kind, Enum):
@@ -214,7 +218,7 @@ class Encoder:
         if isinstance(value, type):
             known_as = self._messages.message_name(value)
             if known_as is None:
-                raise EncodeError(f"the class {value.__qualname__} is not exported")
+                raise EncodeError(f"the class {value.__qualname__} is {_NOT_EXPORTED}")
             return Code.CLASS, self._pack(known_as)
         if isinstance(value, BaseException):
             name = self._messages.message_name(kind)
@@ -222,7 +226,7 @@ class Encoder:
                 return Code.ERROR, self._pack(list(exception_parts(value)))
             return Code.EXCEPTION, self._pack_exception(name, value)
         exportable = isinstance(value, Enum) or field_names_of(kind) is not None
-        problem = "not exported" if exportable else "not supported"
+        problem = _NOT_EXPORTED if exportable else _NOT_SUPPORTED
         raise EncodeError(f"the type {kind.__module__}.{kind.__qualname__} is {problem}")
 
     def _pack_set(self, members: set[Any] | frozenset[Any]) -> bytes:
@@ -250,14 +254,8 @@ class Encoder:
         text = text_of(error)
         too_deep = isinstance(error, RecursionError) or "recursion" in text or "nested" in text
         path, part, why = (what, value, None) if too_deep else self._blame(value, what)
-        advice = why if why is not None else text
         kind = type(part)
-        return EncodeError(
-            f"{path} ({kind.__module__}.{kind.__qualname__}) {failed}: {advice}; use plain values, tuples, "
-            "sets, pids, refs, frozen dataclasses exported with node.export(), or other types exported with "
-            "node.export(quorate.register_type(...))",
-            path,
-        )
+        return EncodeError(f"{path} ({kind.__module__}.{kind.__qualname__}) {failed}: {why or text}", path)
 
     def _blame(self, value: object, path: str) -> tuple[str, object, str | None]:
         for name, part in self._named_parts(value, path):
@@ -292,6 +290,18 @@ class Encoder:
         if isinstance(value, set | frozenset):
             return [(f"{path}{{}}", part) for part in value]
         return []
+
+
+def _registered_to_plain(name: str, pack: ToPlain) -> ToPlain:
+    def to_plain(value: Any) -> list[Any]:
+        try:
+            return [name, pack(value)]
+        except Exception as error:
+            raise EncodeError(
+                f"its `pack` function raised {type(error).__name__}: {text_of(error)}"
+            ) from error
+
+    return to_plain
 
 
 def _to_plain(name: str, names: tuple[str, ...]) -> Callable[[Any], list[Any]]:

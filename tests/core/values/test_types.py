@@ -203,3 +203,18 @@ def test_the_types_in_a_declared_state_are_found_in_every_kind_of_class() -> Non
         exports.export(part)
     state = Shop(orders={UUID(int=1): Order([Line(Colour.RED, Fraction(1, 3), Mutable(1))])})
     assert Codec(exports).decode(Codec(exports).encode(state, limited=False), limited=False) == state
+
+
+def test_the_advice_of_an_encode_error_fits_its_cause() -> None:
+    class Order(pydantic.BaseModel, frozen=True):
+        n: int
+
+    exports = Exports()
+    exports.export(register_type(Fraction, lambda fraction: 1 / fraction, Fraction))
+    for value, advice in (
+        (Order(n=1), r"is not exported; export it on both nodes with node\.export\(\)$"),
+        (object(), "is not supported; .*struct or pydantic model.*register_type"),
+        (Fraction(0), "its `pack` function raised ZeroDivisionError: [^;]*$"),
+    ):
+        with pytest.raises(EncodeError, match=advice):
+            Codec(exports).encode([value])

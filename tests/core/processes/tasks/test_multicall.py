@@ -1,6 +1,7 @@
 """One call on many nodes."""
 
 import asyncio
+from typing import Any
 
 import pytest
 
@@ -94,6 +95,11 @@ def test_the_own_node_is_treated_like_any_other(play: Play) -> None:
         assert (await node.multicall([], by_name, 7)).values == {}
         with pytest.raises(TypeError, match="not one string"):
             await node.multicall(node.name, by_name, 7)
+        members: list[Any] = [{"node": node.name}]
+        with pytest.raises(TypeError, match=r"not dict.*one\.node for one in"):
+            await node.multicall(members, by_name, 7)
+        with pytest.raises(ConfigError, match="'x'"):
+            await node.multicall([node.name, "x"], by_name, 7)
 
     play.one(main)
 
