@@ -209,7 +209,8 @@ class Acceptor:
             entry is None
             or control is None
             or control.closing
-            or (entry.attempt.run, entry.attempt.token) != (ident.run, ident.token)
+            or (entry.attempt.creation, entry.attempt.run, entry.attempt.token)
+            != (ident.creation, ident.run, ident.token)
         ):
             self._refuse(connection, Refusal.DUPLICATE)
             return

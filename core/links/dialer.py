@@ -470,7 +470,7 @@ class Dialer:
             )
             await control.opened(own)
             signals, again = await self._reach(target, Lane.SIGNALS, lanes)
-            if again.run != ident.run:
+            if (again.name, again.creation, again.run) != (ident.name, ident.creation, ident.run):
                 raise HandshakeFailed(
                     f"the two connections to {target.address} reached different processes: "
                     "the node was restarted, or several nodes share the address"

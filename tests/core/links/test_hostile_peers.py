@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -15,6 +17,7 @@ from tests.core.links.support import (
     Refused,
     both_loops,
     names_of,
+    raw_accept,
     raw_dial,
     raw_ident,
     raw_lane,
@@ -505,5 +508,26 @@ def test_a_recorded_link_cannot_be_played_again() -> None:
             assert knot.refused("wrong_cookie") == 1
         server.close()
         await turns(20)
+
+    run_on("asyncio", main())
+
+
+@pytest.mark.parametrize("other", [{"name": "c@127.0.0.1:1"}, {"creation": 2}])
+def test_both_lanes_of_a_link_must_have_the_same_peer(other: dict[str, Any]) -> None:
+    async def main() -> None:
+        a, b = names_of("ab")
+        knot, ident = Knot(b, seeds=[a], clock=ManualClock()), raw_ident(a)
+        async with raw_server(a) as accepted, running(knot):
+            await until(lambda: len(accepted) == 1)
+            await raw_accept(accepted[0], ident)
+            await until(lambda: len(accepted) == 2)
+            with pytest.raises(ConnectionError):
+                await raw_accept(accepted[1], replace(ident, **other))
+            assert "different processes" in str(knot.problem_with(a))
+            control = await raw_lane(b, ident)
+            with pytest.raises(Refused):
+                await raw_lane(b, replace(ident, **other), Lane.SIGNALS)
+            assert knot.recorder.ups(a) == []
+            await control.close()
 
     run_on("asyncio", main())
