@@ -35,6 +35,9 @@ SOCKET_BUFFER_BYTES = 128 * 1024
 
 _ACCEPTS_AT_ONCE = 16  # in one turn of the loop
 _ACCEPT_PAUSE_S = 0.1  # if the process has too many open files
+_HELLOS_AT_ONCE = 4  # in one turn of the loop; the reply to each takes milliseconds
+_HELLO_BYTES = 5 + 2**14  # the largest TLS record
+_HELLO_PAUSE_S = 0.05  # between looks at an incomplete ClientHello
 _TLS_HANDSHAKE = b"\x16"  # the first byte from a TLS client
 _TLS_ALERT = bytes.fromhex("15030300020246")  # fatal: protocol version
 
@@ -136,7 +139,8 @@ class TLSServer:
     """Listening sockets whose connections begin with a TLS handshake.
 
     asyncio's own server hides a connection until that handshake is over, so strangers could use up all files. This one
-    accepts by itself, and limits the handshakes. A silent connection costs no TLS state.
+    accepts by itself, and limits the handshakes. A connection is silent until its whole ClientHello has arrived, and
+    costs no TLS state until then.
     """
 
     def __init__(
@@ -147,7 +151,8 @@ class TLSServer:
         self._port: int = sockets[0].getsockname()[1]
         self._factory = factory
         self._tls = tls
-        self._unfinished: dict[socket.socket, None] = {}  # in order of arrival
+        self._unfinished: dict[socket.socket, bool] = {}  # whether it is silent, in order of arrival
+        self._admission = asyncio.Semaphore(_HELLOS_AT_ONCE)
         self._tasks: set[asyncio.Task[None]] = set()
         for listening in sockets:
             listening.setblocking(False)
@@ -187,11 +192,19 @@ class TLSServer:
             connection.setblocking(False)
             FORK_GUARD.add(connection.fileno())
             if len(self._unfinished) >= self._tls.limit:
-                self._drop(next(iter(self._unfinished)), "overloaded")
-            self._unfinished[connection] = None
+                self._make_room()
+            self._unfinished[connection] = True
             task = self._loop.create_task(self._secure(connection), name="quorate TLS handshake")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    def _make_room(self) -> None:
+        """Drop the oldest silent connection, or the oldest other one if those are the majority.
+
+        A peer is first silent and then not, so a flood of either kind must leave room for the other.
+        """
+        silent = 2 * sum(self._unfinished.values()) >= len(self._unfinished)
+        self._drop(next(one for one, kind in self._unfinished.items() if kind == silent), "overloaded")
 
     def _drop(self, connection: socket.socket, reason: str, error: OSError | None = None) -> None:
         """End a handshake. Its task then reads the end of the stream, and closes the socket."""
@@ -215,23 +228,37 @@ class TLSServer:
             self._unfinished.pop(connection, None)
 
     async def _begins_tls(self, connection: socket.socket) -> bool:
-        """Wait for the first byte. Unless this returns True, the socket is closed."""
-        readable = asyncio.Event()
-        self._loop.add_reader(connection.fileno(), readable.set)
+        """Wait for the ClientHello, and then for its turn. Unless this returns True, the socket is closed."""
         begins = False
         try:
-            await readable.wait()
-            first = connection.recv(1, socket.MSG_PEEK)
-            begins = first == _TLS_HANDSHAKE and connection in self._unfinished
-            if not begins:
-                connection.recv(4096)  # unread bytes would reset the connection, and the alert with it
-                connection.send(_TLS_ALERT)
-                self._drop(connection, "no_tls" if first else "hung_up")
+            if await self._has_hello(connection):
+                self._unfinished[connection] = False
+                async with self._admission:
+                    await asyncio.sleep(0)
+                begins = connection in self._unfinished
             return begins
         finally:
-            self._loop.remove_reader(connection.fileno())
             if not begins:
                 connection.close()
+
+    async def _has_hello(self, connection: socket.socket) -> bool:
+        readable = asyncio.Event()
+        self._loop.add_reader(connection.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            self._loop.remove_reader(connection.fileno())
+        while connection in self._unfinished:
+            data = connection.recv(_HELLO_BYTES, socket.MSG_PEEK)
+            if data[:1] != _TLS_HANDSHAKE:
+                connection.recv(4096)  # unread bytes would reset the connection, and the alert with it
+                connection.send(_TLS_ALERT)
+                self._drop(connection, "no_tls" if data else "hung_up")
+            elif len(data) - 5 >= int.from_bytes(data[3:5]) >= 4 + int.from_bytes(data[6:9]):
+                return True  # the first record is complete, and contains the whole message
+            else:
+                await asyncio.sleep(_HELLO_PAUSE_S)  # the socket stays readable, so there is no event
+        return False
 
 
 async def _bind(host: str, port: int) -> list[socket.socket]:

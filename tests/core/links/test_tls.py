@@ -3,6 +3,8 @@
 import asyncio
 import shutil
 import ssl
+from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from quorate.cli.certs import issue
 from quorate.core import TLS, ConfigError, LinkConfig, Runtime
 from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.tls import checked_tls, misnamed
+from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork, tls_context
 from quorate.core.values.frames import Channel
 from quorate.jepsen_like.live.network import FaultyNetwork
@@ -301,3 +304,64 @@ def test_invalid_files_keep_the_old_ones_and_are_logged_once(
     for path, data in whole.items():
         path.write_bytes(data)
     assert tls.context(3.0, server=True) is not old
+
+
+def client_hello(tls: TLS) -> bytes:
+    sent = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        tls.context(0.0, server=False).wrap_bio(ssl.MemoryBIO(), sent).do_handshake()
+    return sent.read()
+
+
+@both_loops
+@pytest.mark.parametrize("early_bytes", [0, 20])
+def test_few_tls_handshakes_begin_in_one_turn_of_the_loop(loop: str, early_bytes: int, tls: TLS) -> None:
+    async def main() -> None:
+        hello, turn, begun = client_hello(tls), 0, Counter[int]()
+
+        def context() -> ssl.SSLContext:
+            begun[turn] += 1
+            return tls.context(0.0, server=True)
+
+        limits = ServerTLS(context, 100, 60.0, lambda reason, error: None)
+        server = await RealNetwork().create_server(RawPeer, "127.0.0.1", 0, tls=limits)
+        strangers = []
+        for _ in range(12):
+            strangers.append(await raw_dial(f"a@127.0.0.1:{server.port()}"))
+            strangers[-1].write(hello[:early_bytes])
+        early = begun.total()
+        for stranger in strangers:
+            stranger.write(hello[early_bytes:])
+        while not all(stranger.data for stranger in strangers):
+            turn += 1
+            await asyncio.sleep(0)
+        server.close()
+        await server.wait_closed()
+        for stranger in strangers:
+            await stranger.close()
+        assert early == 0 and max(begun.values()) <= 4
+
+    run_on(loop, main())
+
+
+@pytest.mark.parametrize("flood_is_silent", [True, False])
+def test_a_flood_of_one_kind_of_connection_drops_none_of_the_other(flood_is_silent: bool, tls: TLS) -> None:
+    async def main() -> None:
+        (a,) = names_of("a")
+
+        async def dial(silent: bool) -> RawPeer:
+            stranger = await raw_dial(a)
+            if not silent:
+                stranger.write(client_hello(tls))
+                await stranger.until(1)
+            return stranger
+
+        async with running(Knot(a, tls=tls, config=LinkConfig(handshakes_limit=4, handshake_s=60.0))):
+            peer = await dial(not flood_is_silent)
+            flood = [await dial(flood_is_silent) for _ in range(6)]
+            await until(lambda: sum(one.over.is_set() for one in (peer, *flood)) == 3)
+            assert not peer.over.is_set()
+        for one in (peer, *flood):
+            await one.close()
+
+    run_on("asyncio", main())
