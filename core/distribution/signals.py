@@ -106,10 +106,13 @@ def _by_fields(codec: Codec, signal: bytes, attachments: Sequence[bytes]) -> lis
     if not 0x90 < int.from_bytes(signal[:1]) <= 0x9F:
         raise DecodeError("invalid signal: expected an array of 1 to 15 fields")
     fields: list[Any] = []
-    large = 0  # each may take as long as the whole signal, so only the first one is decoded
+    # Any field may take as long as a whole signal. So they share the bytes of one frame, and only one may exceed those.
+    left_bytes, large = FRAME_BYTES, 0
     for field in split(signal):
         try:
-            if len(field) > FRAME_BYTES and (large := large + 1) > 1:
+            if len(field) <= left_bytes:
+                left_bytes -= len(field)
+            elif (large := large + 1) > 1:
                 raise DecodeError(
                     "another part of the signal cannot be decoded, or all have too many elements"
                 )

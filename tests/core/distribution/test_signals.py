@@ -3,6 +3,7 @@
 import contextlib
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -131,3 +132,12 @@ def test_a_value_that_cannot_be_read_here_is_an_error_for_the_caller_alone() -> 
 def test_an_answer_of_another_shape_is_a_decode_error(kind: int, value: object) -> None:
     with pytest.raises(DecodeError):
         decode_result(CODEC, kind, CODEC.encode(value))
+
+
+def test_the_fields_of_an_undecodable_signal_share_one_budget() -> None:
+    medium = [bytes(60_000)]
+    (signal,) = signals.decode(
+        CODEC, pack([signals.SEND_NAME, "x", msgpack.ExtType(99, b""), *[medium] * 12])
+    )
+    assert signal[:2] == [signals.SEND_NAME, "x"]
+    assert signal.count(medium) == 2
