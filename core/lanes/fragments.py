@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from io import BytesIO
 
 from quorate.core.errors import DecodeError
+from quorate.core.values.codec import SIZE_LIMIT_BYTES
 
 SLOTS = 64
 
@@ -77,6 +78,10 @@ class Assembly:
         size = sum(sizes)
         if size > self._limit_bytes or self._announced_bytes + counted_bytes(size) > 2 * self._limit_bytes:
             raise DecodeError(f"a signal of {size} bytes is over the limit of {self._limit_bytes}")
+        if len(sizes) > 1 and sizes[0] > SIZE_LIMIT_BYTES:  # `Attached` copies it; no codec would decode it
+            raise DecodeError(
+                f"a signal has {sizes[0]} bytes without its attachments, over the limit of {SIZE_LIMIT_BYTES}"
+            )
         self._announced_bytes += counted_bytes(size)
         self._arriving[slot] = _Arriving(sizes)
 

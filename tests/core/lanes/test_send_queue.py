@@ -18,6 +18,7 @@ from quorate.core.lanes.send_queue import (
     Outgoing,
     SendQueue,
 )
+from quorate.core.values.codec import SIZE_LIMIT_BYTES
 from quorate.core.values.frames import FRAME_BYTES, Internal
 
 LIMIT = 1_500_000
@@ -207,3 +208,10 @@ def test_an_invalid_fragment_is_refused(fragment: bytes) -> None:
     assembly.begin(announcement(0, [b"ab", b"c"]))
     with pytest.raises(DecodeError):
         assembly.add(fragment)
+
+
+def test_only_the_attachments_of_a_signal_may_be_larger_than_a_value() -> None:
+    assembly, large = Assembly(1 << 30), bytes(SIZE_LIMIT_BYTES + 1)
+    assembly.begin(announcement(0, [bytes(SIZE_LIMIT_BYTES), large]))
+    with pytest.raises(DecodeError, match="without its attachments"):
+        assembly.begin(announcement(1, [large, b"x"]))
