@@ -23,7 +23,7 @@ from quorate.core.values.message_types import MessageTypes, create_model, field_
 from quorate.core.values.packing import AS_DATETIME, UNCHECKED_BYTES, check_complete, explain
 
 from .extensions import FIELD_COUNTS, KEPT_CODES, KEPT_VALUES, LAYOUTS, Code, checked, datetime_from_text
-from .limits import DEPTH_LIMIT, FLAG_LIMIT_BITS, Parts, uncounted_bytes
+from .limits import DEPTH_LIMIT, FLAG_LIMIT_BITS, FLAG_VALUES_LIMIT, Parts, uncounted_bytes
 
 log = SafeLogger("quorate.links")
 
@@ -327,10 +327,22 @@ class Decoder:
             return found if found is not None else self._unknown(f"enum {name!r} lacks {member[:200]!r}")
         if not issubclass(kind, Flag) or type(member) is not int or member.bit_length() > FLAG_LIMIT_BITS:
             raise DecodeError(f"an invalid member of the enum {name!r}")
+        return self._flags(name, kind, member)
+
+    def _flags(self, name: str, kind: type[Flag], member: int) -> object:
+        """Beyond `FLAG_VALUES_LIMIT`, an `IntFlag` forgets new combinations. Other flags are compared by identity, so they cannot."""
+        known = kind._value2member_map_
+        keep, can_forget = max(len(known), FLAG_VALUES_LIMIT), issubclass(kind, int)
+        if len(known) == keep and member not in known and self._limited and not can_forget:
+            raise DecodeError(
+                f"{name!r} has over {FLAG_VALUES_LIMIT:,} combinations already: make it an IntFlag"
+            )
         try:
             flags = kind(member)
         except ValueError:
             flags = None
+        while can_forget and len(known) > keep:
+            known.popitem()
         if not isinstance(flags, kind) or flags.value != member:  # a flag class may drop unknown bits
             return self._unknown(f"{name!r} has no member with the value {member}")
         return flags

@@ -18,6 +18,7 @@ DEPTH_LIMIT = 64  # of nested tuples, sets and messages; for lists and dicts, ms
 ELEMENTS_LIMIT = 256 * 1024  # parts of one value, at all depths
 NESTED_LIMIT_BYTES = 4 * SIZE_LIMIT_BYTES  # of one value: sum of the sizes of its tuples, sets and messages
 FLAG_LIMIT_BITS = 256  # of a combination of flags
+FLAG_VALUES_LIMIT = 65_536  # combinations that a flag class remembers; Python never forgets one
 _PARTS_PER_BYTE = 4  # that a value can have at most, roughly
 _LARGE_DICT = 1000  # entries
 _NUMBER_BYTES = 16  # of a big int or a Decimal, that count as one part

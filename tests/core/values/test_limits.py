@@ -5,12 +5,14 @@ import sys
 import tracemalloc
 from collections.abc import Callable
 from decimal import Decimal
+from enum import Flag, IntFlag
 from itertools import product
 
 import msgpack
 import pytest
 
-from quorate.core import Code, DecodeError, Pid, TooLarge, unpack
+from quorate.core import Alias, Code, Codec, DecodeError, Exports, Pid, TooLarge, pack, unpack
+from quorate.core.values.codec import decoder
 
 from .samples import Box, codec, extension, forged
 
@@ -95,3 +97,26 @@ def test_a_huge_attachment_is_not_hashed() -> None:
 def test_numbers_and_times_out_of_bounds_are_refused(code: int, body: object) -> None:
     with pytest.raises(DecodeError):
         codec().decode(forged(code, body))
+
+
+def test_a_peer_cannot_make_a_flag_class_remember_ever_more_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(decoder, "FLAG_VALUES_LIMIT", 10)
+    exports = Exports()
+    codec = Codec(exports)
+
+    class Bits(IntFlag):
+        A = 1
+
+    class Plain(Flag):
+        A, B, C, D, E = 1, 2, 4, 8, 16
+
+    bits, plain = (exports.name_of(exports.export(kind)) for kind in (Bits, Plain))
+
+    def encoded(name: object, value: int) -> bytes:
+        return pack(msgpack.ExtType(Code.ENUM, pack([name, value])))
+
+    assert [codec.decode(encoded(bits, value)) for value in range(32)] == list(range(32))
+    with pytest.raises(DecodeError, match="combinations"):
+        [codec.decode(encoded(plain, value)) for value in range(32)]
+    assert len(Bits._value2member_map_) == len(Plain._value2member_map_) == 10
+    assert codec.decode(encoded(plain, 31), limited=False) is Plain(31)
