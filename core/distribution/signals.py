@@ -19,11 +19,10 @@ from quorate.core.lanes.send_queue import BATCH_SIGNALS
 from quorate.core.values.codec import Codec
 from quorate.core.values.frames import FRAME_BYTES
 from quorate.core.values.packing import split
-from quorate.core.values.pid import Pid
+from quorate.core.values.pid import NUMBER_LIMIT, Pid
 
 CHAIN_LIMIT = 1000  # callers that wait for one another
 LARGE_BYTES = 2048  # from this size on, a message counts for `MailboxLimit.size_bytes`
-NUMBER_LIMIT = 2**63  # of serials, creations and ids
 
 REFUSED = b""  # in place of a reason: a link or monitor is over the limit, and its target may be alive
 

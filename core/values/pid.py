@@ -7,6 +7,8 @@ starts of the same node. (Erlang: https://www.erlang.org/doc/system/ref_man_proc
 from dataclasses import dataclass, field
 from typing import Any
 
+NUMBER_LIMIT = 2**63  # of serials, creations and ids
+
 NORMAL = "normal"  # the process returned, or exited on purpose
 KILL = "kill"  # as the reason of an explicit exit signal: it cannot be trapped
 KILLED = "killed"  # the process exited because of such a signal

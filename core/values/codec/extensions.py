@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 from quorate.core.errors import DecodeError, EncodeError, RemoteError
 from quorate.core.runtime.real import UUID, ZONE_KEY, load_time_zone
 from quorate.core.values.pid import (
+    NUMBER_LIMIT,
     Alias,
     Down,
     ExitSignal,
@@ -169,9 +170,20 @@ def _layout(code: Code, kind: type, **fields: type) -> Layout:
     return Layout(code, lambda value: [getattr(value, name) for name in names], tuple(fields.values()), kind)
 
 
+def _address(kind: type[Pid] | type[Alias]) -> Callable[[str, int, int], object]:
+    def create(node: str, creation: int, number: int) -> object:
+        if not 0 <= creation | number < NUMBER_LIMIT:  # a signal to it would close the link with its node
+            raise DecodeError(f"the numbers of a {kind.__name__} must be from 0 to 2^63 - 1")
+        return kind(node, creation, number)
+
+    return create
+
+
 LAYOUTS: dict[type, Layout] = {
-    Pid: Layout(Code.PID, lambda pid: [pid.node, pid.creation, pid.serial], (str, int, int), Pid),
-    Alias: _layout(Code.ALIAS, Alias, node=str, creation=int, id=int),
+    Pid: Layout(Code.PID, lambda pid: [pid.node, pid.creation, pid.serial], (str, int, int), _address(Pid)),
+    Alias: Layout(
+        Code.ALIAS, lambda alias: [alias.node, alias.creation, alias.id], (str, int, int), _address(Alias)
+    ),
     MonitorRef: _layout(Code.MONITOR_REF, MonitorRef, node=str, creation=int, id=int),
     RemoteName: _layout(Code.REMOTE_NAME, RemoteName, node=str, name=str),
     Down: _layout(Code.DOWN, Down, ref=MonitorRef, pid=Pid, reason=object),

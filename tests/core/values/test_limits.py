@@ -120,3 +120,10 @@ def test_a_peer_cannot_make_a_flag_class_remember_ever_more_values(monkeypatch: 
         [codec.decode(encoded(plain, value)) for value in range(32)]
     assert len(Bits._value2member_map_) == len(Plain._value2member_map_) == 10
     assert codec.decode(encoded(plain, 31), limited=False) is Plain(31)
+
+
+@pytest.mark.parametrize("kind", [Pid, Alias])
+@pytest.mark.parametrize("numbers", [(-1, 1), (1, -1), (2**63, 1), (1, 2**70)])
+def test_an_address_with_a_number_out_of_range_is_refused(kind: type, numbers: tuple[int, int]) -> None:
+    with pytest.raises(DecodeError, match="must be from 0"):
+        Codec().decode(Codec().encode(kind("a@h:1", *numbers)))
