@@ -92,7 +92,10 @@ class Incoming:
                     break
                 if type(signal) is list and len(signal) == 4:  # the most frequent ones need fewer checks
                     op, number, creation, value = signal
-                    if type(number) is int and creation == self._kernel.creation:
+                    if (
+                        type(op) is type(number) is type(creation) is int
+                        and creation == self._kernel.creation
+                    ):
                         if op == SEND:
                             self._deliver(peer, self._kernel.cells.get(number), value)
                             continue

@@ -147,8 +147,8 @@ def is_usual_call(signal: Any) -> bool:
         return False
     op, to, creation, name, method, reply_id, reply_node, reply_creation, chain, _, _ = signal
     return (
-        op == CALL
-        and type(to) is type(creation) is type(reply_id) is type(reply_creation) is int
+        type(op) is type(to) is type(creation) is type(reply_id) is type(reply_creation) is int
+        and op == CALL
         and type(name) is type(method) is type(reply_node) is str
         and type(chain) is list
         and 0 <= to | creation | reply_id | reply_creation < NUMBER_LIMIT

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from decimal import Decimal
 from itertools import pairwise
 from typing import Any
 
@@ -402,3 +403,19 @@ def test_a_batch_is_never_larger_than_a_frame(play: Play) -> None:
         assert "too many for a batch" in world._links[b.name].evicted[0]
 
     play.two(main)
+
+
+SNAN = Decimal("sNaN")  # comparing it raises an exception
+
+
+@pytest.mark.parametrize("signal", [[SEND, 1, SNAN, 0], [SNAN, 1, 1, 0], [SNAN, *[0] * 10]])
+def test_a_header_that_cannot_be_compared_is_an_invalid_signal(
+    signal: list[Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main(stage: Stage) -> None:
+        link = await raw_link(VICTIM, raw_ident(ATTACKER))
+        link.signals.write(encode_frame(Channel.SIGNALS, Codec().encode(signal)))
+        await stage.settle()
+        assert "sent an invalid signal" in caplog.text
+
+    on_stage(main)
