@@ -11,6 +11,7 @@ from quorate.core.authentication.tls import TLS, misnamed
 from quorate.core.lanes.clocks import HybridClock
 from quorate.core.lanes.rate import Rate
 from quorate.core.runtime.ports import Runtime
+from quorate.core.runtime.safe_logger import LimitedLogger
 from quorate.core.values.frames import Lane
 
 from .config import LinkConfig
@@ -43,8 +44,10 @@ class Endpoint:
     _nonces: dict[bytes, bool] = field(default_factory=dict)  # of current dials: True if it came back here
     _dials: int = 0
     _none_left: asyncio.Event = field(default_factory=asyncio.Event)
+    limited_log: LimitedLogger = field(init=False)  # shared, because a peer can make ever new links
 
     def __post_init__(self) -> None:
+        self.limited_log = LimitedLogger("quorate.links", self.runtime.clock)
         self.hybrid = HybridClock(self.config.skew_limit_s)
         self.run = self.runtime.entropy.token(RUN_BYTES)
 

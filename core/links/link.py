@@ -97,6 +97,7 @@ class Link:
         self._clock = clock
         self._config = config
         self._counters = endpoint.counters
+        self._limited_log = endpoint.limited_log
         self._hybrid = self._control.hybrid = self._signals.hybrid = endpoint.hybrid
         self._skew = SkewMeter()
         self._skewed = False  # that has been logged
@@ -267,7 +268,9 @@ class Link:
                 return
             whole = self._assembly.add(payload)
         except DecodeError as error:
-            log.error("%s sent an invalid fragment, so the link is closed: %s", self.peer.name, error)
+            self._limited_log.error(
+                "%s sent an invalid fragment, so the link is closed: %s", self.peer.name, error
+            )
             self.fail(f"the peer sent an invalid fragment: {error}")
             return
         if not self._confirming:
@@ -292,16 +295,16 @@ class Link:
         try:
             handler(self.peer, payload)
         except DecodeError as error:
-            log.error(
+            self._limited_log.error(
                 "%s sent an invalid message on channel %s, so the link is closed: %s",
                 self.peer.name,
                 channel.name,
                 error,
             )
             self.fail(f"the peer sent an invalid message on channel {channel.name}: {error}")
-        except Exception:
+        except Exception:  # noqa: BLE001 -- it is logged, and the link goes on
             self._counters.listener_errors += 1
-            log.exception(
+            self._limited_log.exception(
                 "the handler of channel %s raised an exception for a message from %s",
                 channel.name,
                 self.peer.name,

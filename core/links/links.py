@@ -26,7 +26,6 @@ from quorate.core.lanes.rate import Rate
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
-from quorate.core.runtime.safe_logger import LimitedLogger
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.address import NodeName, parse_seed
 from quorate.core.values.frames import Channel, Lane
@@ -137,7 +136,7 @@ class Links:
             tls=tls,
         )
         self._listener = listener
-        self._limited_log = LimitedLogger(log.name, runtime.clock)
+        self._limited_log = self._endpoint.limited_log
         self._policy = policy
         self._discovery = discovery
         self._peers = PeerTable(self._entry_removed)

@@ -65,7 +65,11 @@ class LimitedLogger:
     def error(self, text: str, *args: object) -> None:
         self._limited(logging.ERROR, text, args)
 
-    def _limited(self, level: int, text: str, args: tuple[object, ...]) -> None:
+    def exception(self, text: str, *args: object) -> None:
+        """Log an error with the exception that is being handled."""
+        self._limited(logging.ERROR, text, args, exc_info=True)
+
+    def _limited(self, level: int, text: str, args: tuple[object, ...], **options: Any) -> None:
         now, note = self._clock.monotonic(), ""
         ends_at, events = self._periods.get(text, (now, 0))
         if now >= ends_at:
@@ -76,7 +80,7 @@ class LimitedLogger:
         if events + 1 == RECORDS_LIMIT:
             note = f" (further records of this kind are left out for {ends_at - now:.0f} s)"
         if events < RECORDS_LIMIT:
-            self._logger._log(level, text + note, args, {"stacklevel": 4})
+            self._logger._log(level, text + note, args, {"stacklevel": 4, **options})
 
 
 def _report_failure(name: str) -> None:

@@ -7,10 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.core import LinkConfig, pack
+from quorate.core import Channel, DecodeError, LinkConfig, pack
 from quorate.core.links import dialer, peer_table
 from quorate.core.links.dialer import MENTIONED_LIMIT, NAMES_LIMIT
 from quorate.core.runtime.real import RealNetwork
+from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Internal, encode_frame
 from tests.core.links.support import Knot, names_of, raw_ident, raw_link, run_on, running, until
 from tests.support import ManualClock, turns
@@ -137,3 +138,27 @@ def test_invalid_names_are_logged_once_for_each_message(caplog: pytest.LogCaptur
         run_on("asyncio", main())
     assert len(caplog.records) == 1
     assert "invalid node names (1001)" in caplog.text and "'no name'" in caplog.text
+
+
+@pytest.mark.parametrize("error", [None, DecodeError, KeyError], ids=["fragment", "message", "handler"])
+def test_few_records_are_logged_about_invalid_data_even_over_ever_new_links(
+    error: type[Exception] | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    def handle(*_: object) -> None:
+        assert error is not None
+        raise error("invalid")
+
+    async def main() -> None:
+        (b,) = names_of("b")
+        knot = Knot(b)
+        knot.recorder.on_received = handle
+        async with running(knot):
+            for name in INVENTED[: RECORDS_LIMIT + 2]:
+                link = await raw_link(b, raw_ident(name, on_demand=True))
+                link.signals.write(encode_frame(Channel.SIGNALS if error else Internal.FRAGMENT, b"x"))
+                link.signals.write(encode_frame(Channel.RAFT, b"on the wrong lane"))
+                await link.signals.until_over()
+                await link.close()
+
+    run_on("asyncio", main())
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == RECORDS_LIMIT
