@@ -293,7 +293,8 @@ class Connection(asyncio.Protocol):
             sink.frame(self, channel, payload)
             if self._closing:
                 return
-            if self.frames_held or (count % self._frames_at_once == 0 and self._clock.monotonic() > ends_at):
+            timed = count % self._frames_at_once == 0 or channel == Internal.NAMES  # those take milliseconds
+            if self.frames_held or (timed and self._clock.monotonic() > ends_at):
                 self._undelivered = frames
                 asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
                 return

@@ -27,7 +27,7 @@ from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
 from quorate.core.runtime.timers import sleep, timeout
-from quorate.core.values.address import NodeName, parse_seed
+from quorate.core.values.address import NAME_LIMIT, NodeName, parse_seed
 from quorate.core.values.frames import Channel, Lane
 from quorate.core.values.packing import pack, unpack
 
@@ -41,6 +41,8 @@ from .peer_table import PeerEntry, PeerTable
 
 log = logging.getLogger("quorate.links")
 
+_NAMES_PER_FRAME = 256
+_NAMES_BYTES = 3 + _NAMES_PER_FRAME * (2 + NAME_LIMIT)  # with the headers of msgpack
 _TARGETS_LIMIT = (
     2 * NAMES_LIMIT
 )  # so the names that peers send leave room for nodes that have signals waiting
@@ -431,14 +433,14 @@ class Links:
         if self._endpoint.on_demand:
             return
         try:
-            names = unpack(payload)
+            names = unpack(payload, members_limit=_NAMES_PER_FRAME) if len(payload) <= _NAMES_BYTES else None
         except DecodeError:
             names = None
         if not isinstance(names, list):
             self._limited_log.warning("%s: %s sent an invalid list of nodes", self.name, link.peer.name)
             return
         invalid: list[ConfigError] = []
-        for name in names[:NAMES_LIMIT]:
+        for name in names:
             if isinstance(name, str) and name not in self._unwanted and len(self._dialing) < NAMES_LIMIT:
                 try:
                     self._dialing.add(NodeName.parse(name).address, name, mentioned=True)
@@ -471,8 +473,8 @@ class Links:
         others = [
             other.peer.name for other in self._peers.links() if other is not link and not other.peer.on_demand
         ]
-        for start in range(0, len(others), 256):
-            link.send_names(pack(others[start : start + 256]))
+        for start in range(0, len(others), _NAMES_PER_FRAME):
+            link.send_names(pack(others[start : start + _NAMES_PER_FRAME]))
 
     def _tick(self) -> None:
         self._timer = self._endpoint.runtime.clock.call_later(self._endpoint.config.discovery_s, self._tick)

@@ -53,7 +53,8 @@ def test_few_nodes_that_only_a_peer_has_named_are_dialled_at_the_same_time() -> 
         async with running(knot):
             link = await raw_link(b, raw_ident(a))
             await knot.until_linked(a)
-            link.control.write(encode_frame(Internal.NAMES, pack(INVENTED)))
+            for start in range(0, len(INVENTED), 256):
+                link.control.write(encode_frame(Internal.NAMES, pack(INVENTED[start : start + 256])))
             await until(lambda: network.waiting >= MENTIONED_LIMIT)
             await turns(20)
             assert network.dialled == INVENTED[:MENTIONED_LIMIT]
@@ -88,8 +89,10 @@ def test_invented_names_leave_room_for_a_node_that_signals_wait_for() -> None:
             link = await raw_link(b, raw_ident(a))
             await knot.until_linked(a)
             invented = [f"x@10.0.0.1:{port}" for port in range(1, NAMES_LIMIT + 100)]
-            link.control.write(encode_frame(Internal.NAMES, pack(invented)))
-            await until(lambda: network.waiting >= MENTIONED_LIMIT)
+            for start in range(0, len(invented), 256):
+                link.control.write(encode_frame(Internal.NAMES, pack(invented[start : start + 256])))
+            link.control.write(encode_frame(Channel.RAFT, b"that was all"))
+            await knot.recorder.until_received(a, Channel.RAFT, 1)
             assert len(knot.links._dialing) == NAMES_LIMIT
             assert knot.links.reach(c) is not None
             await link.close()
@@ -130,14 +133,14 @@ def test_invalid_names_are_logged_once_for_each_message(caplog: pytest.LogCaptur
         async with running(knot):
             link = await raw_link(b, raw_ident(a))
             await knot.until_linked(a)
-            link.control.write(encode_frame(Internal.NAMES, pack(["no name", 5, *["x@"] * 1000])))
+            link.control.write(encode_frame(Internal.NAMES, pack(["no name", 5, *["x@"] * 254])))
             await until(lambda: caplog.records != [])
             await link.close()
 
     with caplog.at_level(logging.WARNING, "quorate.links"):
         run_on("asyncio", main())
     assert len(caplog.records) == 1
-    assert "invalid node names (1001)" in caplog.text and "'no name'" in caplog.text
+    assert "invalid node names (255)" in caplog.text and "'no name'" in caplog.text
 
 
 @pytest.mark.parametrize("error", [None, DecodeError, KeyError], ids=["fragment", "message", "handler"])
@@ -162,3 +165,42 @@ def test_few_records_are_logged_about_invalid_data_even_over_ever_new_links(
 
     run_on("asyncio", main())
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == RECORDS_LIMIT
+
+
+@pytest.mark.parametrize("names", [INVENTED[:1] * 257, [INVENTED[0], "x" * 70_000]], ids=["many", "large"])
+def test_a_list_of_names_that_no_node_would_send_is_ignored(
+    names: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        a, b = names_of("ab")
+        knot = Knot(b, network=Void())
+        async with running(knot):
+            link = await raw_link(b, raw_ident(a))
+            link.control.write(encode_frame(Internal.NAMES, pack(names)))
+            link.control.write(encode_frame(Channel.RAFT, b"that was all"))
+            await knot.recorder.until_received(a, Channel.RAFT, 1)
+            await link.close()
+
+    run_on("asyncio", main())
+    assert "invalid list of nodes" in caplog.text
+
+
+def test_a_slow_list_of_names_ends_the_turn_of_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        (a, b), clock, order = names_of("ab"), ManualClock(), list[str]()
+
+        def link_names(*_: object) -> None:
+            order.append("names")
+            clock.advance(0.1)
+            asyncio.get_running_loop().call_soon(order.append, "turn")
+
+        knot = Knot(b, network=Void(), clock=clock)
+        monkeypatch.setattr(knot.links, "link_names", link_names)
+        async with running(knot):
+            link = await raw_link(b, raw_ident(a))
+            link.control.write(encode_frame(Internal.NAMES, pack([])) * 2)
+            await until(lambda: len(order) == 4)
+            await link.close()
+        assert order == ["names", "turn"] * 2
+
+    run_on("asyncio", main())
