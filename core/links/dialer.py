@@ -121,13 +121,9 @@ class LaneDial:
     def handshake_event(self, connection: Connection, event: Event) -> None:
         match event:
             case Identified(ident=ident):
-                if why := self._endpoint.misnamed(connection, ident):
-                    self._fail(
-                        TLSMismatch(
-                            f"the certificate of {self._address} {why}: that node needs one with its name"
-                        )
-                    )
-                    connection.abort("the certificate does not name the peer")
+                if error := self._name_error(connection, ident):
+                    self._fail(error)
+                    connection.abort("the peer may not have the name that it claims")
                 elif not self._identified.done():
                     self._identified.set_result(ident)
             case Opened():
@@ -142,6 +138,15 @@ class LaneDial:
                     after_tls = self._endpoint.tls is not None and connection.handshake.peer_hello is None
                     self._fail(handshake_error(self._address, event, after_tls=after_tls))
                 connection.close(event.detail)
+
+    def _name_error(self, connection: Connection, ident: Ident) -> LinkError | None:
+        try:
+            NodeName.parse(ident.name)  # first, because only a valid name is safe to log
+        except ConfigError as error:
+            return HandshakeFailed(f"{self._address} sent an invalid node name: {error}")
+        if why := self._endpoint.misnamed(connection, ident):
+            return TLSMismatch(f"the certificate of {self._address} {why}: that node needs one with its name")
+        return None
 
     def _fail(self, error: Exception) -> None:
         for future in (self._identified, self._opened):
@@ -436,10 +441,11 @@ class Dialer:
         self._policy.not_reached(target.expected)
         absent = type(error) is LinkError
         if str(error) != target.last_logged and (not absent or now - target.failing_since >= ABSENT_S):
+            logger = self._endpoint.limited_log if target.last_logged else log  # the peer can vary the text
             target.last_logged = str(error)
             # After these errors, `Node.connect` or `Node.ready` gives up.
             goes_on = target.lasting and not isinstance(error, LinkForbidden | CookieMismatch | TLSMismatch)
-            log.warning("%s: %s%s", self._endpoint.name, error, " (this node keeps trying)" * goes_on)
+            logger.warning("%s: %s%s", self._endpoint.name, error, " (this node keeps trying)" * goes_on)
 
     async def _dial(self, target: Target) -> bool:
         """Make one link. Returns False if the address is this node's own. Raises `LinkError`, `Abandoned`."""
@@ -527,10 +533,6 @@ class Dialer:
         return self._peers.take(attempt, cancel)
 
     def _check_name(self, target: Target, ident: Ident) -> None:
-        try:
-            NodeName.parse(ident.name)
-        except ConfigError as error:
-            raise HandshakeFailed(f"{target.address} sent an invalid node name: {error}") from error
         if target.expected is not None and ident.name != target.expected:
             raise HandshakeFailed(
                 f"{target.address} answers as {ident.name}, but {target.expected} was expected there"

@@ -16,6 +16,7 @@ from quorate.core.admin.client import AdminClient
 from quorate.core.authentication.tls import checked_tls, misnamed
 from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork, tls_context
+from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Channel
 from quorate.jepsen_like.live.network import FaultyNetwork
 from tests.core.links.support import (
@@ -24,7 +25,9 @@ from tests.core.links.support import (
     RawPeer,
     both_loops,
     names_of,
+    raw_accept,
     raw_dial,
+    raw_ident,
     raw_server,
     run_on,
     running,
@@ -365,3 +368,32 @@ def test_a_flood_of_one_kind_of_connection_drops_none_of_the_other(flood_is_sile
             await one.close()
 
     run_on("asyncio", main())
+
+
+def test_the_names_that_a_dialled_peer_claims_neither_forge_nor_flood_the_log(
+    tls: TLS, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        (b,), accepted = names_of("b"), asyncio.Queue[RawPeer]()
+
+        def accept() -> RawPeer:
+            accepted.put_nowait(peer := RawPeer())
+            return peer
+
+        limits = ServerTLS(lambda: tls.context(0.0, server=True), 9, 60.0, lambda reason, error: None)
+        server = await RealNetwork().create_server(accept, "127.0.0.1", 0, tls=limits)
+        a = f"a@127.0.0.1:{server.port()}"
+        knot = Knot(b, seeds=[a], tls=tls)
+        async with running(knot):
+            for number in range(RECORDS_LIMIT + 3):
+                with pytest.raises(ConnectionError):
+                    await raw_accept(await accepted.get(), raw_ident(f"x{number}\nforged"))
+                knot.links.connect(a)  # ends the backoff
+            server.close()
+        await server.wait_closed()
+        while not accepted.empty():
+            await accepted.get_nowait().close()
+
+    run_on("asyncio", main())
+    assert "\nforged" not in caplog.text
+    assert caplog.text.count("invalid node name") == 1 + RECORDS_LIMIT
