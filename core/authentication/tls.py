@@ -4,7 +4,8 @@ A certificate names nodes by subject alternative names of the type URI:
 
     quorate://a@10.0.0.1:9101    this node
     quorate://web@10.0.0.7       on any port, as members need
-    quorate://web@*              `*` stands for any text without `@`
+    quorate://web@*              on any host
+    quorate://web-*@10.0.*       `*` stands for any text; in an IPv4 address for numbers, in a host name for no dot
 
 Each side of a link checks that the peer's certificate names the node that the peer claims to be. A command-line client
 claims no name, so any certificate of the CA will do for it.
@@ -148,7 +149,11 @@ def misnamed(certificate: Mapping[str, Any], node: str) -> str:
 
 
 def _matches(pattern: str, node: str) -> bool:
-    return re.fullmatch("[^@]*".join(map(re.escape, pattern.split("*"))) + r"(:\d+)?", node) is not None
+    app, _, address = map(re.escape, pattern.partition("@"))
+    host = pattern.partition("@")[2].partition(":")[0]
+    star = "[^@]*" if host == "*" else "[0-9.]*" if re.fullmatch("[0-9.*]+", host) else "[^@.]*"
+    regex = app.replace(r"\*", "[^@]*") + "@" + address.replace(r"\*", star) + r"(:\d+)?"
+    return re.fullmatch(regex, node) is not None
 
 
 def _rehearse(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str, Any]:

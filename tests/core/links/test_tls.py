@@ -397,3 +397,18 @@ def test_the_names_that_a_dialled_peer_claims_neither_forge_nor_flood_the_log(
     run_on("asyncio", main())
     assert "\nforged" not in caplog.text
     assert caplog.text.count("invalid node name") == 1 + RECORDS_LIMIT
+
+
+@pytest.mark.parametrize(
+    ("pattern", "allowed", "refused"),
+    [
+        ("10.0.0.*", "10.0.0.7", "10.0.0.evil.example"),
+        ("10.0.*.*", "10.0.0.7", "10.0.evil.example"),
+        ("web-*", "web-1", "web-1.evil.example"),
+        ("*.example.org", "a.example.org", "a.b.example.org"),
+    ],
+)
+def test_a_wildcard_within_a_host_allows_no_other_domain(pattern: str, allowed: str, refused: str) -> None:
+    certificate = {"subjectAltName": [("URI", f"quorate://web@{pattern}")]}
+    assert not misnamed(certificate, f"web@{allowed}:1")
+    assert misnamed(certificate, f"web@{refused}:1")
