@@ -88,10 +88,11 @@ class WatchdogProcess:
         os.close(self._writing)
 
 
-def last_line_of(parent: int) -> bytes | None:
+def last_line_of(parent: int, meanwhile: Callable[[bytes], object] = lambda line: None) -> bytes | None:
     """The child's side: block until the process that started it is dead, and return the last line that it wrote.
 
     `parent` is the parent that the child had at first. Returns None if there was no line, or the death cannot be proven.
+    `meanwhile` gets the latest line when it arrives, and again every `LOOK_S`.
     """
     if parent != int(sys.argv[-1]):
         return None  # it has died already, or it lives, and a wrapper around the interpreter is the parent
@@ -105,6 +106,8 @@ def last_line_of(parent: int) -> bytes | None:
             last = lines[-1] if lines else last
         elif os.getppid() != parent:
             break
+        if last is not None:
+            meanwhile(last)
     give_up_at = time.monotonic() + EXIT_S
     while os.getppid() == parent or (sys.platform != "linux" and _exists(parent)):  # a debugger may adopt it
         if time.monotonic() > give_up_at:

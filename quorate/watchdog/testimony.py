@@ -71,15 +71,37 @@ class Testimony:
         return cls(bytes.fromhex(cluster), holder, session, tuple(voters), limit_s, keys, tuple(files))
 
 
+class Certificates:
+    """The last valid TLS files, as the node has them. The files themselves may be incomplete when the node dies."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._clock = runtime.clock
+        self._tls: TLS | None = None
+
+    def load(self, files: tuple[str, ...]) -> TLS | None:
+        """Read the files if they have changed. Raises `ConfigError` if they have never been valid."""
+        if self._tls is not None:
+            self._tls.context(self._clock.monotonic(), server=False)
+        elif files:
+            self._tls = TLS(*files)
+        return self._tls
+
+
 def main(parent: int) -> None:
     """Wait for the death of the node, and testify."""
     runtime = real_runtime()
-    line = last_line_of(parent)
+    certificates = Certificates(runtime)
+
+    def prepare(line: bytes) -> None:
+        with suppress(ConfigError):
+            certificates.load(Testimony.decode(line).tls_files)
+
+    line = last_line_of(parent, prepare)
     if line is None:
         return
     testimony = Testimony.decode(line)
     exit_after(testimony.limit_s + 1)
-    if testimony.voters and not asyncio.run(testify(runtime, testimony)):
+    if testimony.voters and not asyncio.run(testify(runtime, testimony, certificates)):
         log.warning(
             "%s has died, but no voter has confirmed the report of its watchdog within %g s. Its singletons move when its "
             "session has expired",
@@ -88,11 +110,11 @@ def main(parent: int) -> None:
         )
 
 
-async def testify(runtime: Runtime, testimony: Testimony) -> bool:
+async def testify(runtime: Runtime, testimony: Testimony, certificates: Certificates | None = None) -> bool:
     """Tell all voters concurrently, because some may be down. Returns whether one confirmed that the session is closed."""
     closed = asyncio.Event()
     try:
-        tls = TLS(*testimony.tls_files) if testimony.tls_files else None
+        tls = (certificates or Certificates(runtime)).load(testimony.tls_files)
     except ConfigError as error:
         log.warning("the watchdog of %s cannot connect: %s", testimony.holder, error)
         return False

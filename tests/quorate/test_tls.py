@@ -2,8 +2,12 @@
 
 import asyncio
 import stat
+from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import typer.main
@@ -14,6 +18,7 @@ from quorate.cli.app import app
 from quorate.cli.failures import DONE, USAGE
 from quorate.cli.options import Credentials
 from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.core.authentication.cookie import keys_of
 from quorate.core.authentication.tls import VARIABLES
 from quorate.core.runtime.real import real_runtime
 from quorate.watchdog import testimony
@@ -122,3 +127,22 @@ def test_certs_make_never_replaces_the_certificate_of_another_name(tmp_path: Pat
     assert certs.issue(tmp_path, ["web@*"]) == certs.issue(tmp_path, ["web@*"])
     with pytest.raises(quorate.ConfigError, match="nothing was made"):
         certs.issue(tmp_path, ["web@_"])
+
+
+def test_a_watchdog_testifies_although_the_files_are_incomplete_when_its_node_dies(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (files,) = certs.issue(tmp_path, ["a@127.0.0.1"])
+    said = testimony.Testimony(b"c", "a@h:1", 1, ("v@h:1",), 5.0, keys_of(COOKIE), tuple(map(str, files)))
+    client = SimpleNamespace(request=AsyncMock())
+
+    def last_line_of(parent: int, meanwhile: Callable[[bytes], object] = len) -> bytes:
+        meanwhile(said.encode())
+        files[0].write_bytes(b"")
+        return said.encode()
+
+    monkeypatch.setattr(testimony, "last_line_of", last_line_of)
+    monkeypatch.setattr(testimony, "exit_after", lambda seconds: None)
+    monkeypatch.setattr(testimony, "AdminClient", lambda *_, tls, **__: tls and nullcontext(client))
+    testimony.main(1)
+    client.request.assert_awaited_once()
