@@ -3,6 +3,7 @@
 import struct
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from decimal import Decimal
 from random import Random
 from typing import Any
 
@@ -34,6 +35,7 @@ WORDS = [
     "%s",
     "é" * 300,
 ]
+ODD_NUMBERS = [Decimal("sNaN"), Decimal("sNaN"), Decimal(1), 1.0, True, Mode(1)]
 SERVICES = ["quorate.task.start", "quorate.task.stop", "quorate.sys"]
 
 
@@ -139,6 +141,8 @@ class Traffic:
             fields[self.random.randrange(len(fields))] = self.value()
         parts = [self.encoded(field) for field in (op, *fields)]
         parts += [self.raw_value() for _ in range(1 + len(types) + count - len(parts))]
+        if self.random.random() < 2 * self._spoils:
+            parts[self.random.randrange(1 + len(types))] = self.encoded(self.one(*ODD_NUMBERS))
         return self.spoiled(_array(parts))
 
     def _field(self, kind: type) -> object:
@@ -209,6 +213,10 @@ class Traffic:
             some = [self.signal(op) for _ in range(self.one(1, 32))]
             count = max(1, min(BATCH_SIGNALS, (FRAME_BYTES - 3) // max(1, *map(len, some))))
             return self._frames(_batch(self.random.choices(some, k=count))) * int(self.one(1, 1, 4))
+        if self.random.random() < 0.05:  # many fields, each of which is too small to be counted
+            field = pack([msgpack.ExtType(Code.SET, b"\x90")] * 4000 + [bytes(8000)])
+            invalid = pack(msgpack.ExtType(Code.SET, b"\xc0"))
+            return self._frames(_array([pack(signals.SEND_NAME), pack("x"), invalid, *[field] * 12]))
         attached = pack(msgpack.ExtType(Code.ATTACHMENT, self.encoded(self.one(0, 0, 1, -1))))
         send = _array([*map(self.encoded, (signals.SEND, self.number(), 1)), attached])
         return b"".join(
