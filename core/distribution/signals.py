@@ -23,6 +23,7 @@ from quorate.core.values.pid import NUMBER_LIMIT, Pid
 
 CHAIN_LIMIT = 1000  # callers that wait for one another
 LARGE_BYTES = 2048  # from this size on, a message counts for `MailboxLimit.size_bytes`
+_SMALL_FIELDS_BYTES = 16 * 1024  # of a signal that is decoded field by field
 
 REFUSED = b""  # in place of a reason: a link or monitor is over the limit, and its target may be alive
 
@@ -105,8 +106,8 @@ def _by_fields(codec: Codec, signal: bytes, attachments: Sequence[bytes]) -> lis
     if not 0x90 < int.from_bytes(signal[:1]) <= 0x9F:
         raise DecodeError("invalid signal: expected an array of 1 to 15 fields")
     fields: list[Any] = []
-    # Any field may take as long as a whole signal. So they share the bytes of one frame, and only one may exceed those.
-    left_bytes, large = FRAME_BYTES, 0
+    # Any field may take as long as a whole signal. So they share a small budget, and only one may exceed it.
+    left_bytes, large = _SMALL_FIELDS_BYTES, 0
     for field in split(signal):
         try:
             if len(field) <= left_bytes:

@@ -140,4 +140,4 @@ def test_the_fields_of_an_undecodable_signal_share_one_budget() -> None:
         CODEC, pack([signals.SEND_NAME, "x", msgpack.ExtType(99, b""), *[medium] * 12])
     )
     assert signal[:2] == [signals.SEND_NAME, "x"]
-    assert signal.count(medium) == 2
+    assert signal.count(medium) == 1
