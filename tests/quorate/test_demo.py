@@ -57,6 +57,7 @@ def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("children_take_sigint")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long
 def test_a_demo_that_is_ended_leaves_nothing_behind(tmp_path: Path, number: signal.Signals) -> None:
     demo = start(tmp_path, "--plain")
     assert demo.stdout is not None

@@ -128,6 +128,7 @@ def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
     assert found["runs"][0]["command"].startswith("quorate jepsen sim --workload forbidding")
 
 
+@pytest.mark.long
 def test_hashes_are_the_same_in_any_number_of_processes(capsys: pytest.CaptureFixture[str]) -> None:
     told = []
     for jobs in ("1", "2"):
@@ -224,6 +225,7 @@ class Orders(RegisterWorkload):
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
+@pytest.mark.long
 def test_a_workload_of_the_users_is_named_as_an_export_is(
     capsys: pytest.CaptureFixture[str], tmp_path: Path, jobs: str
 ) -> None:

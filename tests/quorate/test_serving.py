@@ -288,6 +288,7 @@ def test_three_nodes_are_a_cluster_that_the_command_commands(
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_cluster_grows_changes_its_voters_and_is_restored_from_a_backup(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -58,6 +58,7 @@ def test_singletons_move_to_etcd_and_back(tmp_path: Path, capsys: pytest.Capture
 
 
 @pytest.mark.parametrize("drained", [False, True])
+@pytest.mark.long
 def test_a_store_is_copied_only_if_it_has_the_latest_states(
     drained: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

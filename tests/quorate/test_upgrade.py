@@ -15,7 +15,7 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.demo.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
-SPEAKS = "@@@"
+SPEAKS = "49fc39d871"
 """The last commit whose protocol the present code must speak: that of the last release, once there is one."""
 READS = "c7aa921075"
 """The last commit whose data directories it must read. That one has protocol version 1."""
@@ -150,6 +150,7 @@ def nodes(before: Path, tmp_path: Path) -> Iterator[dict[str, Running]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", [READS])
+@pytest.mark.long
 def test_a_cluster_is_stopped_and_upgraded(nodes: dict[str, Running], tmp_path: Path) -> None:
     names = list(nodes)
     assert [node.ask("post 1") for node in nodes.values()] == ["1", "2", "3"]
@@ -163,6 +164,7 @@ def test_a_cluster_is_stopped_and_upgraded(nodes: dict[str, Running], tmp_path: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", [SPEAKS])
+@pytest.mark.long
 def test_a_cluster_is_upgraded_node_by_node(nodes: dict[str, Running], tmp_path: Path) -> None:
     names = list(nodes)
     balance = 0

@@ -29,6 +29,7 @@ def silent() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("silent")
+@pytest.mark.long
 def test_a_supervisor_does_what_that_of_otp_does(tmp_path: Path) -> None:
     if (why := missing()) is not None:
         pytest.skip(why)

@@ -175,6 +175,7 @@ def test_a_voter_that_only_the_leader_does_not_reach_keeps_its_vote() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_no_other_node_becomes_a_voter_where_the_voters_are_listed() -> None:
     async def main() -> None:
         listed = VoterPlan(frozenset("abc"), 3, frozenset("abc"), replace_after_s=60.0)
@@ -336,6 +337,7 @@ def test_founders_do_not_found_another_cluster_beside_a_running_one() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_voter_that_was_replaced_returns_when_it_knows_none_of_the_voters() -> None:
     async def main() -> None:
         joining = replace(NEWCOMER, contacts=frozenset("bcd"))

@@ -295,6 +295,7 @@ def test_a13_a_poisonous_command_harms_nobody_now_or_later() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a15_65537_commands_between_two_ticks_are_65537_commands() -> None:
     """Stock, in its fast mode: the 65,537th command issued between two ticks raises BlockingIOError after it was
     queued, and is applied nevertheless. Here: all are applied, each once, in order.
