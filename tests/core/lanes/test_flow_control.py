@@ -53,8 +53,8 @@ class Sink(GenServer):
         return bytes(size)
 
     def defer(self) -> Any:
-        self.asker = self.caller()
-        return self.asker.later()
+        self.waiting = self.caller()
+        return self.waiting.later()
 
     def leave(self) -> None:
         raise Exit("done", reply=LARGE)
@@ -294,7 +294,7 @@ def test_a_reply_for_a_server_comes_after_the_messages_of_the_process_that_repli
 
     async def worker(self: Process, to: Pid, server: Sink) -> None:
         self.send(to, LARGE)
-        server.asker.reply(None)
+        server.waiting.reply(None)
 
     async def main() -> None:
         async with pair() as (sim, node, sink):
