@@ -46,9 +46,8 @@ class SkewMeter:
     def __init__(self) -> None:
         self.skew_s: float | None = None
         self.error_s = 0.0  # half the round trip
-        self._echo_us: int | None = (
-            None  # the peer's monotonic time when it sent its last heartbeat, minus ours at the arrival
-        )
+        # The peer's monotonic time when it sent its last heartbeat, minus ours at the arrival.
+        self._echo_us: int | None = None
 
     def beat(self, wall: float, now: float) -> bytes:
         """The payload of the next heartbeat."""

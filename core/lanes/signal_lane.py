@@ -68,10 +68,7 @@ class AwaitedLane:
         self._limit_bytes = limit_bytes or limits.message_limit_bytes
         self._high_bytes = limits.high_water_bytes
         self._signals: list[Outgoing] = []
-        self._bytes = [
-            0,
-            0,
-        ]  # of small and of large signals, which do not wait for each other once there is a link
+        self._bytes = [0, 0]  # of small and of large signals, which a link queues separately
         self._waiting: list[tuple[int, int | None, Callable[[], object]]] = []
         self._lane: SignalLane | None = None
         self._dropped = False
@@ -139,7 +136,7 @@ class AwaitedLane:
         self._pass_on_waiting()
         try:
             for one in signals:
-                lane.send_signal(one.payload, one.sender, one.receiver, one.attachments, WhenFull.OWED)
+                lane.send_signal(one.payload, one.sender, one.receiver, one.attachments, WhenFull.ADMITTED)
         except TooLarge as error:
             return error
         return None

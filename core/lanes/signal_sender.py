@@ -141,6 +141,8 @@ class SignalSender:
 
     def _admits(self, signal: Outgoing, when_full: WhenFull) -> bool:
         """Whether there is room for a signal. Otherwise, raises `Busy` or closes the link."""
+        if when_full is WhenFull.ADMITTED:
+            return True
         queue, pair, large = self._queue, (signal.sender, signal.receiver), self._queue.is_large(signal)
         flows_over_bytes = (
             queue.flow_bytes if large or queue.is_held(*pair) else 0

@@ -405,6 +405,8 @@ class Link:
     def _stalled(self, lane: Lane, connection: Connection, now: float) -> bool:
         """Whether data has waited for `stall_s`, while the peer took none."""
         taken = self.signals.stalled_at if lane is Lane.SIGNALS else None
+        if taken is not None:  # its confirmations may wait behind its own fragments
+            taken += self._assembly.received_bytes
         if connection.paused:
             taken = connection.bytes_sent - connection.transport_bytes
         if taken is None or taken != self._stalled_at[lane]:

@@ -65,6 +65,7 @@ class WhenFull(Enum):
     REFUSE = "raise Busy"
     WAIT = "queue it, and have its sender wait; raise Busy if the reserve is used up, too"
     OWED = "queue it, because it must not be lost; close the link if twice the reserve is used up"
+    ADMITTED = "queue it, because it was admitted while it waited for the link"
     REPLY = "as OWED, but raise Busy for a large one instead; have its sender wait only if half the reserve is used up"
 
 

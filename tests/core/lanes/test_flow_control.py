@@ -32,6 +32,7 @@ from quorate.core import Channel
 from quorate.core.lanes import signal_lane, signal_sender
 from quorate.core.links.link import Link
 from quorate.jepsen_like import Simulation, simulate
+from quorate.jepsen_like.simulation import stream
 
 KIB, MIB = 1 << 10, 1 << 20
 LARGE = bytes(2 * MIB)  # takes two seconds
@@ -343,6 +344,50 @@ def test_what_waits_for_a_link_refuses_no_small_message_and_leaves_no_silent_gap
             await sim.run_for(3)
             assert await sink.call(Sink.read) == ([1, len(LARGE), len(LARGE), 3] if fits else [1])
             assert [down.reason for down in downs] == ([] if fits else ["noconnection"])
+
+    simulate(main)
+
+
+def test_a_link_takes_all_that_has_waited_for_it_although_its_peer_has_a_lower_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(signal_sender, "RESERVE_BYTES", KIB)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, members=2, start=False) as sim:
+            for short in sim.names:
+                sim.configure(
+                    short, links=replace(SMALL_QUEUE, message_limit_bytes=MIB if short == "n3" else 8 * MIB)
+                )
+                sim.restart(short)
+            _, node, there = await asyncio.gather(*map(sim.up, sim.names))
+            sink = await there.start(Sink)
+            for _ in range(8):
+                node.send(sink.pid, bytes(MIB // 2))
+            await sim.run_for(3)
+            assert await node.ref(sink.pid, Sink).call(Sink.read) == [MIB // 2] * 8
+
+    simulate(main)
+
+
+def test_confirmations_that_wait_behind_the_fragments_of_the_peer_are_no_stall(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(stream, "WINDOW_BYTES", 4 * MIB)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, members=2, start=False) as sim:
+            for short in sim.names:
+                sim.configure(short, links=LinkConfig(heartbeat_timeout_s=60))
+                sim.restart(short)
+            _, one, other = await asyncio.gather(*map(sim.up, sim.names))
+            sinks = await one.start(Sink), await other.start(Sink)
+            await one.connect(other.name)
+            sim.link("n2", "n3").bandwidth_bytes_s = sim.link("n3", "n2").bandwidth_bytes_s = 80_000
+            one.send(sinks[1].pid, LARGE)
+            other.send(sinks[0].pid, LARGE)
+            await sim.run_for(35)
+            assert [await sink.call(Sink.read) for sink in sinks] == [[len(LARGE)]] * 2
 
     simulate(main)
 

@@ -53,4 +53,4 @@ def test_a_huge_value_is_not_written_out_first(value: object) -> None:
 def test_an_attachment_stands_for_one_value_only() -> None:
     first = msgpack.ExtType(Code.ATTACHMENT, b"\0")
     with pytest.raises(DecodeError, match="twice"):
-        Codec().decode_attached(msgpack.packb([first, first]), [HUGE])
+        Codec().decode_attached(msgpack.packb([first, first]) or b"", [HUGE])
