@@ -110,12 +110,20 @@ class Partition(Singleton[Left]):
         self._take(Passed(delivery.reminder.key, REMINDER, (delivery,), {}, delivery, ()))
 
     def _take(self, message: Passed) -> None:
-        if type(message.caller) is Due and not message.caller.current:
-            message.reply(None)  # it must not start an entity that has retired
-            return
         opened = self._open or self._is_awaited(message.chain)
         if self._over or not (self.around.gate() and opened) or message.key in self._adopting:
             self._unbegun.append(message)
+            return
+        if not self._open:  # it must not overtake those that are held
+            earlier = [one for one in self._unbegun if one.key == message.key]
+            self._unbegun = [one for one in self._unbegun if one.key != message.key]
+            for one in sorted(earlier, key=lambda one: one.number):
+                self._pass_on(one)
+        self._pass_on(message)
+
+    def _pass_on(self, message: Passed) -> None:
+        if type(message.caller) is Due and not message.caller.current:
+            message.reply(None)  # it must not start an entity that has retired
             return
         entity = self._active.pop(message.key, None)
         if entity is not None:

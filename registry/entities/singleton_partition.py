@@ -405,11 +405,8 @@ class SingletonPartition(Partition):
         clock, until = self.around.clock, self.around.clock.monotonic() + limit_s
         self._open = self.around.gate()
         try:
-            while self.around.gate() and (left_s := until - clock.monotonic()) > 0:
-                await self._let_jobs_end(left_s)
-                if self._hold_jobs():
-                    break
-                until = min(until, clock.monotonic() + self.around.patience_s())
+            await self._let_slow_jobs_end(limit_s / 2)
+            await self._until(self._hold_jobs, until - clock.monotonic())
         finally:
             self._open = False
         for singleton in list(self._active.values()):
@@ -417,7 +414,7 @@ class SingletonPartition(Partition):
                 self._end(singleton)
         await super()._until_at_rest(until - clock.monotonic())
 
-    async def _let_jobs_end(self, limit_s: float) -> None:
+    async def _let_slow_jobs_end(self, limit_s: float) -> None:
         """Wait for the jobs that run. If some take long, the other singletons go on with theirs meanwhile."""
         await self._until(self._hold_jobs, min(SHORT_JOB_S, limit_s))
         if slow := [singleton for singleton in self._active.values() if singleton.runs_jobs]:

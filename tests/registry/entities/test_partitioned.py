@@ -67,6 +67,11 @@ class Bot(Singleton[list[int]], name="bot"):
         await asyncio.sleep(1)
         return await other.call(Bot.read)
 
+    async def cast_and_call(self, other: Ref["Bot"]) -> None:
+        await asyncio.sleep(1)
+        other.cast(Bot.note, 1)
+        await other.call(Bot.note, 2)
+
     async def finish(self) -> str:
         await self.retire()
         return "done"
@@ -102,6 +107,12 @@ class Ticking(Bot, name="ticking"):
         self.seen.append(0)
         if self.name == X:
             await asyncio.sleep(12)
+
+
+class Overlapping(Bot, name="overlapping"):
+    @every(1)
+    async def tick(self) -> None:
+        await asyncio.sleep(4.5)
 
 
 class Later(Bot, name="bot"):
@@ -431,6 +442,30 @@ def test_jobs_go_on_while_a_move_waits_for_the_long_job_of_a_neighbour() -> None
             await sim.run_for(2)
             await move(sim, 14)
             assert len(await ref.call(Bot.read)) >= 14
+
+    simulate(main)
+
+
+def test_neighbours_do_not_hold_up_a_move_by_running_their_jobs_in_turn() -> None:
+    async def main() -> None:
+        async with cluster(Overlapping) as sim:
+            for name in NEIGHBOURS:
+                await bot(sim, name, Overlapping)
+                await sim.run_for(2)
+            await sim.run_for(5)
+            await move(sim, 12)
+
+    simulate(main)
+
+
+def test_a_call_that_a_move_waits_for_does_not_overtake_a_cast() -> None:
+    async def main() -> None:
+        async with cluster(Bot) as sim:
+            sender, receiver = await bot(sim, X), await bot(sim, Y)
+            await receiver.call(Bot.read)
+            sender.cast(Bot.cast_and_call, receiver)
+            await move(sim)
+            assert await receiver.call(Bot.read) == [1, 2]
 
     simulate(main)
 
