@@ -103,7 +103,7 @@ class Wire:
         attachments: Sequence[bytes] = (),
         when_full: WhenFull = WhenFull.WAIT,
     ) -> bool:
-        if self._full and when_full is not WhenFull.OWED:
+        if self._full and when_full in (WhenFull.REFUSE, WhenFull.WAIT):
             raise Busy("full")
         self.send(Channel.SIGNALS, with_attachments(payload, attachments))
         return False
