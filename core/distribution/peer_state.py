@@ -74,5 +74,5 @@ class PeerState:
 def suspend(kernel: Kernel, lane: SignalLane, sender: Pid | None, receiver: int | None) -> None:
     """Have a process wait for room in a send queue, from its next `await` or message on. Plain tasks cannot be made to."""
     cell = None if sender is None else kernel.find(sender)
-    if cell is not None and cell.wait_for_room():
-        lane.when_room(cell.pid.serial, receiver, cell.room_found)
+    if cell is not None and (end := cell.wait_for_room()) is not None:
+        lane.when_room(cell.pid.serial, receiver, end)

@@ -178,14 +178,22 @@ class Cell:
             return True
         return self.kernel.mailboxes.admits(self, limit, message, len(mailbox))
 
-    def wait_for_room(self) -> bool:
-        """Suspend the process from its next `await` or message on, because a send queue is full. False if it is already, or cannot be."""
+    def wait_for_room(self) -> Callable[[], None] | None:
+        """Suspend the process from its next `await` or message on, because a send queue is full.
+
+        Returns a function that ends this wait, and no later one; None if the process waits already, or cannot.
+        """
         suspended = self.kernel.scheduler.suspended
         if self.state != ALIVE or self.pid in suspended:
-            return False
-        suspended[self.pid] = []
+            return None
+        waiters = suspended[self.pid] = []
         self.hold_messages(True)
-        return self.pid in suspended
+
+        def end() -> None:
+            if suspended.get(self.pid) is waiters:
+                self.room_found()
+
+        return end if self.pid in suspended else None
 
     def room_found(self) -> None:
         """End `wait_for_room`, if the process waits. One that exits or is held does not, because that has time limits."""

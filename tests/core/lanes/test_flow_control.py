@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -68,6 +68,9 @@ class Source(GenServer):
     def emit(self, to: Pid, message: object) -> None:
         self.process.send(to, message)
         self.sent.append(1)
+
+    def emit_large(self, to: Pid) -> None:
+        self.emit(to, LARGE)
 
     async def emit_later(self, to: Pid, message: object) -> None:
         await asyncio.sleep(0)
@@ -304,6 +307,51 @@ def test_a_reply_for_a_server_comes_after_the_messages_of_the_process_that_repli
             there.spawn(worker, asking, await there.control(sink.pid).run(lambda server: server))
             await sim.run_for(4)
             assert seen == [bytes]
+
+    simulate(main)
+
+
+def test_the_reply_to_a_forwarded_call_comes_after_the_messages_of_the_new_receiver() -> None:
+    seen: list[object] = []
+
+    async def caller(self: Process, first: Ref[Sink]) -> None:
+        await cast("Ref[Source]", first).call(Source.emit_large, self.pid)
+        seen.append(type(await self.receive(timeout_s=0)))
+
+    async def main() -> None:
+        async with pair() as (sim, node, first):
+            there = sim.node("n2")
+            second = await there.start(Source, [])
+            for ref in (first, second):
+                there.control(ref.pid).hold()
+            node.spawn(caller, first)
+            await sim.run_for(0.1)
+            there.control(first.pid).redirect(second.pid)
+            there.exit(first.pid, "kill")
+            await there.down(first.pid)
+            there.control(second.pid).release()
+            await sim.run_for(4)
+            assert seen == [bytes]
+
+    simulate(main)
+
+
+def test_room_for_an_earlier_message_does_not_end_a_later_wait() -> None:
+    sent: list[int] = []
+
+    async def main() -> None:
+        async with pair(SMALL_QUEUE) as (sim, node, sink):
+            ref, other = await node.start(Source, sent), replace(sink.pid, serial=sink.pid.serial + 1000)
+            ref.cast(Source.emit, sink.pid, bytes(MIB))
+            await sim.run_for(0.01)
+            node.control(ref.pid).hold()  # which ends the first wait
+            node.control(ref.pid).release()
+            for message in (LARGE, "last"):
+                ref.cast(Source.emit, other, message)
+            await sim.run_for(2.4)
+            assert await sink.call(Sink.read) == [MIB] and len(sent) == 2
+            await sim.run_for(2)
+            assert len(sent) == 3
 
     simulate(main)
 
