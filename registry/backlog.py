@@ -20,9 +20,10 @@ class Backlog:
     On a busy node, both limits grow (see `fair_share`).
     """
 
-    __slots__ = ("_at_once", "_clock", "_ends_at", "_left", "_running", "_runs", "_waiting")
+    __slots__ = ("_at_once", "_clock", "_ends_at", "_left", "_running", "_runs", "_waiting", "size")
 
     def __init__(self, clock: Clock, at_once: int = AT_ONCE) -> None:
+        self.size = 0  # the number of actions that wait
         self._clock = clock
         self._runs: deque[tuple[Callable[..., object], deque[object]]] = deque()
         self._at_once = at_once
@@ -38,7 +39,8 @@ class Backlog:
 
     def add(self, act: Callable[[T], object], items: Iterable[T]) -> None:
         """Run `act(item)` for each item, after everything that was added before. `act` must not raise."""
-        self._runs.append((act, deque(items)))
+        self._runs.append((act, queued := deque[object](items)))
+        self.size += len(queued)
         if not self._running:
             self._run()
 
@@ -51,6 +53,7 @@ class Backlog:
             act, items = self._runs[0]
             while items and self._left:
                 self._left -= 1
+                self.size -= 1
                 act(items.popleft())
                 if self._clock.monotonic() > self._ends_at:
                     self._left = 0

@@ -190,6 +190,11 @@ class Activation(HeldProcess):
         """Its process is dead."""
         self._keeper.entity_exited(self, reason)
 
+    @property
+    def stays(self) -> bool:
+        """Whether nothing has begun to stop it."""
+        return self.stopping is None and not self.ending
+
     def rests(self) -> bool:
         """Whether it has nothing to do, and has started nothing that goes on."""
         control = self.control

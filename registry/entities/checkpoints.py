@@ -99,8 +99,8 @@ class Checkpoints:
         return saved.last is not None and _fence_in(saved.last) == self._fence()
 
     def left(self, saved: Saved, state: bytes | None) -> list[Any]:
-        """What a later owner has to know to save this state, which the store has not taken."""
-        return [state, saved.revision, self._fence()]
+        """What a later owner has to know to save this state, which the store has not taken; and whether that is the one it has."""
+        return [state, saved.revision, self._fence(), saved.is_state(state)]
 
     async def adopt(self, key: bytes, left: list[Any]) -> bool:
         """Save a state that was `left`, unless another owner has changed the entity since. Raises as `save` does.

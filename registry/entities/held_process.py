@@ -4,13 +4,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from inspect import isawaitable
 from typing import Any
 
 from quorate.core import Clock, EncodeError, Pid, ProcessControl, ProcessNode, sleep, timeout
 
 from .pacer import Countdown, Pacer
 from .schedule import Work
-from .singleton import Singleton, release
+from .singleton import Singleton, release, released
+from .versions import marked
 
 HOLD_S = 0.1  # while reentrant calls are in progress, other messages are held for this long ...
 OPEN_S = 0.9  # ... and then handled for this long
@@ -28,6 +30,13 @@ class Handed:
     state: object
     outcome: bytes | EncodeError
 
+    @classmethod
+    def of(cls, state: object, encode: Callable[[object], bytes]) -> "Handed":
+        try:
+            return cls(state, encode(state))
+        except EncodeError as error:
+            return cls(state, error)
+
     def encoded(self) -> bytes:
         """Raises `EncodeError`."""
         if isinstance(self.outcome, EncodeError):
@@ -38,7 +47,7 @@ class Handed:
 class HeldProcess:
     """The process of a singleton or an entity, once it has started."""
 
-    __slots__ = ("_handing", "_held_at", "control", "draining", "retired", "retiring", "server")
+    __slots__ = ("_handing", "_held_at", "_returned", "control", "draining", "retired", "retiring", "server")
 
     def __init__(self) -> None:
         self.server: Singleton[Any] | None = None
@@ -48,6 +57,7 @@ class HeldProcess:
         self.retiring = 0  # calls of `retire` in progress
         self._held_at = 0.0  # since when no further message begins
         self._handing: asyncio.Future[Handed] | None = None  # while `hand_over` runs
+        self._returned: tuple[object, ...] = ()  # the result of the call in `hand_over_now`
 
     @property
     def pid(self) -> Pid | None:
@@ -218,6 +228,22 @@ class HeldProcess:
         finally:
             control.set_gate(gate)
 
+    def hand_over_now(self, encode: Callable[[object], bytes]) -> Handed | None:
+        """A faster `hand_over`, for a process at rest that has started nothing, and whose class stops plainly.
+
+        Returns None if there is something to wait for after all. A later `hand_over` continues from this call.
+        """
+        control = self.control
+        assert control is not None and control.dependents is not None
+        control.hold()
+        control.dependents.end()
+        control.dependents.exempt()
+        result = control.run_now(lambda server: server.hand_over())
+        self._returned = (result,)
+        if isawaitable(result) or control.dependents:
+            return None
+        return Handed.of(marked(self.server, result), encode)
+
     async def hand_over(
         self, pacer: Pacer, patience_s: Callable[[], float], encode: Callable[[object], bytes]
     ) -> Handed:
@@ -226,18 +252,16 @@ class HeldProcess:
         If `hand_over` is running already, wait for that call, because a second one may find the state given away.
         Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
-        control = self.control
+        control, returned, self._returned = self.control, self._returned, ()
         assert control is not None and control.dependents is not None
-        if self._handing is None:
+        if self._handing is None and not returned:
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await control.dependents.ended()
 
         async def hand(server: Singleton[Any]) -> Handed:
-            state = None if self.retired else await release(server, control)
-            try:
-                return Handed(state, encode(state))
-            except EncodeError as error:
-                return Handed(state, error)
+            if returned:
+                return Handed.of(await released(server, control, *returned), encode)
+            return Handed.of(None if self.retired else await release(server, control), encode)
 
         countdown = Countdown(pacer, patience_s())
         handing = self._handing or control.submit(lambda server: pacer.paced(hand(server), countdown))

@@ -93,6 +93,10 @@ class Partition(Singleton[Left]):
             around.store, around.groups, around.name, around.session, lambda: self.fence, around.may_lack
         )
 
+    def running(self) -> int:
+        """The number of entities that run."""
+        return len(self._active)
+
     # Messages
 
     def accept(self, request: Request) -> bool:
@@ -357,10 +361,11 @@ class Partition(Singleton[Left]):
             await entity.break_off(around.node, around.gate, hold_s)
         if not entity.begun or entity.retired:
             return Handed(None, b"")
-        handed = await entity.hand_over(
-            around.pacer, lambda: limit_s, lambda state: around.encode_state(state, "the result of hand_over")
-        )
+        handed = await entity.hand_over(around.pacer, lambda: limit_s, self._encode)
         return Handed(None, b"") if entity.retired else handed
+
+    def _encode(self, state: object) -> bytes:
+        return self.around.encode_state(state, "the result of hand_over")
 
     def _encoded(self, entity: Activation, handed: Handed) -> bytes | None:
         if handed.state is None:
@@ -377,7 +382,7 @@ class Partition(Singleton[Left]):
     def _name(self, entity: Activation) -> str:
         return self.around.describe(entity.key)
 
-    def _lost(self, entity: Activation, error: Exception) -> None:
+    def _lost(self, entity: Activation, error: BaseException) -> None:
         log.error("the state of %s since its last checkpoint is lost", self._name(entity), exc_info=error)
 
     # The partition itself
@@ -438,7 +443,7 @@ class Partition(Singleton[Left]):
         except TooLarge as error:
             log.error("%s was left with a state that cannot be saved: %s", name, error)
             return
-        if not adopted:
+        if not adopted and not any(one[3:4]):  # otherwise the later owner began with that state
             log.log(level, "%s was used since, so the state that was left is dropped", name)
 
     def _take_unbegun(self) -> None:
@@ -462,7 +467,8 @@ class Partition(Singleton[Left]):
         cleanup_s = around.node.kernel.config.exit_deadline_s  # for what the entities have started
         countdown = Countdown(around.pacer, LIMITS * patience_s + cleanup_s)
         while self._active:
-            await asyncio.wait([self._begin_to_leave(patience_s)])
+            if staying := [entity for entity in self._active.values() if entity.stays]:
+                await asyncio.wait([self._begin_to_leave(staying, patience_s)])
             for task in [entity.stopping for entity in self._active.values() if entity.stopping is not None]:
                 await countdown.wait(task)
             if self._active and countdown.left_s <= 0:
@@ -476,15 +482,15 @@ class Partition(Singleton[Left]):
                 await sleep(around.clock, SOON_S)
         return dict(self._left)
 
-    def _begin_to_leave(self, limit_s: float) -> "asyncio.Future[None]":
-        """Have all entities stop, some in each turn of the loop. The future is resolved when the last one has begun."""
+    def _begin_to_leave(self, entities: list[Activation], limit_s: float) -> "asyncio.Future[None]":
+        """Have entities stop, some in each turn of the loop. The future is resolved when the last one has begun."""
 
         def leave(entity: Activation) -> None:
-            if entity.stopping is None:
+            if entity.stays and not self._leaves_now(entity):
                 entity.stopping = self.around.task(self._leave(entity, limit_s))
 
         begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.around.backlog.add(leave, self._active.values())
+        self.around.backlog.add(leave, entities)
         self.around.backlog.add(begun.set_result, [None])
         return begun
 
@@ -509,6 +515,24 @@ class Partition(Singleton[Left]):
                 await sleep(clock, SOON_S)
         finally:
             self._open = False
+
+    def _leaves_now(self, entity: Activation) -> bool:
+        """A faster `_leave`, for the usual entity. Returns False if it has to wait for something; then `_leave` does the rest."""
+        if not (self.around.kind._quorate_stops_plainly and entity.rests() and entity.may_save):
+            return False
+        try:
+            if (handed := entity.hand_over_now(self._encode)) is None:
+                return False
+            if self._is_unsaved(entity, data := self._encoded(entity, handed)):
+                if self.around.gate():
+                    return False
+                self._leave_state(entity, data)
+        except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises; the other entities have to stop
+            self._lost(entity, error)
+            if isinstance(error, KeyboardInterrupt):
+                self.around.node.kernel.scheduler.pass_on(error)
+        self._end(entity)
+        return True
 
     async def _leave(self, entity: Activation, limit_s: float) -> None:
         """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""

@@ -41,7 +41,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from functools import lru_cache
-from inspect import isawaitable, signature
+from inspect import isawaitable, iscoroutinefunction, signature
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin
 
 from quorate.core import (
@@ -155,6 +155,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
     _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
+    _quorate_stops_plainly: ClassVar[bool] = False  # a stop needs only `hand_over`, which is no `async def`
     _quorate_checkpoint_version: ClassVar[int] = 0
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
@@ -181,6 +182,9 @@ class Singleton(GenServer, Generic[State]):
             methods.pop("upgrade", None)
         cls._quorate_checkpoint_version = cls.state_version
         cls._quorate_starts_plainly = not (cls._quorate_runs or cls._quorate_jobs or cls.state_version)
+        cls._quorate_stops_plainly = (
+            cls._quorate_hand_over is Singleton._quorate_hand_over and not iscoroutinefunction(cls.hand_over)
+        )
         own: dict[str, Callable[..., Any]] = {
             MESSAGE: _message,
             RECONCILE: _reconcile,
@@ -472,6 +476,14 @@ async def release(server: Singleton[Any], control: ProcessControl) -> object:
     await control.dependents.ended()
     control.dependents.exempt()
     state = await server._quorate_hand_over()
+    await control.dependents.ended()
+    return state
+
+
+async def released(server: Singleton[Any], control: ProcessControl, result: object) -> object:
+    """The rest of `release`, after `hand_over` has returned `result`."""
+    assert control.dependents is not None
+    state = marked(server, await result if isawaitable(result) else result)
     await control.dependents.ended()
     return state
 

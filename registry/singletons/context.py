@@ -10,6 +10,7 @@ from typing import Any
 from quorate.consensus import Store, StoreError
 from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, TooLarge
 from quorate.registry.backlog import Backlog
+from quorate.registry.entities.departures import Departures
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
 from quorate.registry.entities.versions import Versioned
@@ -81,6 +82,7 @@ class HostContext:
             tuple[type, type], set[object]
         ] = {}  # that run here, by the class of their entities and their own
         self.pacer = Pacer(node, self.entity_backlog)
+        self.departures = Departures(self.clock, self.entity_backlog)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that do not have them on disk yet."""
         self.in_hand: set[tuple[bytes, int]] = set()

@@ -50,13 +50,26 @@ async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
     if not _may_link(runner):
         runner.send_message(runner.machine.prepare_failed, effect.fence, effect.attempt)
         return
-    if instance is None or instance.control is None or not await take_state(runner, instance, Phase.LEAVING):
+    if instance is None or instance.control is None or not await _take_state_in_turn(runner, instance):
         return
     assert instance.encoded is not None
     machine, may_move = runner.machine, _may_move(runner, len(instance.encoded))
     runner.send_message(
         machine.handed_over if may_move else machine.cannot_move, effect.fence, effect.attempt
     )
+
+
+async def _take_state_in_turn(runner: RunnerBase, instance: Instance) -> bool:
+    """`take_state` for a move. A partition waits for its turn first, unless the node stops."""
+    machine, attempt = runner.machine, runner.machine.attempt
+    if not isinstance(instance.server, Partition):
+        return await take_state(runner, instance, Phase.LEAVING)
+
+    def wanted() -> bool:
+        return machine.phase is Phase.LEAVING and machine.attempt == attempt
+
+    async with runner.host.departures.turn(instance.server.running, lambda: wanted() and not machine.closing):
+        return wanted() and await take_state(runner, instance, Phase.LEAVING)
 
 
 def _may_link(runner: RunnerBase) -> bool:
@@ -245,10 +258,14 @@ def abandon(runner: RunnerBase, effect: o.Abandon) -> None:
 
 
 def receive(runner: RunnerBase, transfer: StateTransfer) -> None:
-    """Another node wants to hand its singleton over to this node."""
+    """Another node wants to hand its singleton over to this node.
+
+    That is refused while an earlier process of it is being parked here, because callers would have to wait for that.
+    """
     host = runner.host
     want, session = host.directory.wants.get(runner.name), host.store.session.id
-    if runner.machine.closing or want is None or host.runnable(want.kind) is None:
+    busy = runner.machine.closing or runner.machine.phase is Phase.PARKING
+    if busy or want is None or host.runnable(want.kind) is None:
         session = 0
     if session:
         try:

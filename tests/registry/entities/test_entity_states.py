@@ -12,6 +12,7 @@ from quorate.registry import DoesNotStart, Name
 from quorate.registry.entities.checkpoints import FENCE_BYTES
 from quorate.registry.entities.partition import Partition
 from quorate.registry.records.keys import ENTITIES, PartitionName, encode_name
+from quorate.registry.singletons.runner_base import RunnerBase
 from tests.registry.support import Ledger, Singles
 from tests.support import run, turns
 
@@ -517,6 +518,25 @@ def test_an_entity_that_ends_with_the_state_that_it_had_was_used_all_the_same(ba
             assert await singles.soon(ref.call(Cart.add, 0)) == base
 
     run(main())
+
+
+@pytest.mark.parametrize("unsaved", [0, 5])
+def test_a_dropped_state_is_logged_only_if_the_store_never_had_it(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, unsaved: int
+) -> None:
+    monkeypatch.setattr(RunnerBase, "may_lack", lambda _: True)
+    Cart.idle_after_s = None
+
+    async def main() -> None:
+        async with Singles() as singles:
+            part, (key,) = carts(singles, 1)
+            await singles.soon(cart(singles, "a", key).call(Cart.add, unsaved))
+            owner = await cut_off(singles, part)
+            await singles.soon(cart(singles, other(owner), key).call(Cart.add_saved, 2))
+            await come_back(singles, owner)
+
+    run(main())
+    assert ("the state that was left is dropped" in caplog.text) == bool(unsaved)
 
 
 def test_a_state_that_could_not_be_saved_outlives_a_failed_start() -> None:

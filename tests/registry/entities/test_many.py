@@ -2,17 +2,22 @@
 
 import asyncio
 import gc
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar, TypeVar
 
 import pytest
 
-from quorate import Durable, ProcessConfig, Singleton
+from quorate import CallerError, Durable, Node, ProcessConfig, Singleton
 from quorate.core import sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
+from quorate.registry.backlog import Backlog
+from quorate.registry.entities import departures
 from quorate.registry.records import keys
-from quorate.registry.singletons import service
+from quorate.registry.singletons import member_record, service
+
+T = TypeVar("T")
 
 FACTOR = 50
 ENTITIES = 100_000 // FACTOR
@@ -112,5 +117,160 @@ def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_s
                     assert await busy.call(Few.process_id) == first
                     await sleep(node.runtime.clock, 0.02)
                 assert Few.running_limit / 2 < len(node.kernel.cells) - before <= Few.running_limit + 2 * 4
+
+    simulate(main)
+
+
+class Unhurried(Singleton[int]):
+    """Takes a moment to hand over. `leaving` has the entities that do so now, and `most` the highest number of them."""
+
+    leaving: ClassVar[set[object]] = set()
+    most: ClassVar[int] = 0
+    takes_s: ClassVar[float] = 0.1
+
+    def take_over(self, state: int | None) -> None:
+        self.count = state or 0
+
+    async def hand_over(self) -> int:
+        Unhurried.leaving.add(self.name)
+        Unhurried.most = max(Unhurried.most, len(Unhurried.leaving))
+        await asyncio.sleep(self.takes_s)
+        Unhurried.leaving.discard(self.name)
+        return self.count
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+    async def hang(self) -> None:
+        await asyncio.Event().wait()
+
+    def where(self) -> str:
+        return self.pid.node
+
+
+@pytest.fixture
+def large_partitions(monkeypatch: pytest.MonkeyPatch) -> range:
+    """The keys of so many entities that each of 16 partitions has to move by itself."""
+    monkeypatch.setattr(keys, "PARTITIONS", 16)
+    monkeypatch.setattr(departures, "AT_ONCE", 5)
+    monkeypatch.setattr(Unhurried, "most", 0)
+    monkeypatch.setattr(Unhurried, "leaving", set())
+    return range(16 * 20)
+
+
+async def call_all(node: Node, some: Iterable[int], method: Callable[[Unhurried], T]) -> list[T]:
+    return await asyncio.gather(*(node.entity(Unhurried, key).within(60).call(method) for key in some))
+
+
+def test_large_partitions_move_in_turn_and_answer_until_then(large_partitions: range) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
+            source, caller = await sim.up("n1"), await sim.up("n2")
+            await sleep(caller.runtime.clock, 10.0)
+            await call_all(caller, large_partitions, Unhurried.add)
+            places = await call_all(caller, large_partitions, Unhurried.where)
+            here = [key for key, place in enumerate(places) if place == source.name]
+            draining = asyncio.ensure_future(source.drain(20.0))
+            while not Unhurried.leaving:
+                await sleep(caller.runtime.clock, 0.01)
+            places = await call_all(caller, here, Unhurried.where)
+            assert places.count(source.name) > len(here) / 2
+            assert not (await draining).left
+            assert Unhurried.most < 40 < len(here)
+            assert set(await call_all(caller, large_partitions, Unhurried.add)) == {2}
+
+    simulate(main)
+
+
+def test_a_large_partition_that_cannot_move_does_not_keep_the_turn(large_partitions: range) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
+            source, caller = await sim.up("n1"), await sim.up("n2")
+            await sleep(caller.runtime.clock, 10.0)
+            places = await call_all(caller, large_partitions, Unhurried.where)
+            here = [key for key, place in enumerate(places) if place == source.name]
+            for key in here[:2]:
+                caller.entity(Unhurried, key).cast(Unhurried.hang)
+            await sleep(caller.runtime.clock, 1.0)
+            source.singletons.draining = True
+            await sleep(caller.runtime.clock, 5.0)
+            running = [cell for cell in source.kernel.cells.values() if cell.label == "Unhurried"]
+            assert 0 < len(running) < 60 < len(here)
+
+    simulate(main)
+
+
+def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(service, "HostConfig", partial(HostConfig, park_s=40))
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
+            node = await sim.up("n1")
+            await sim.run_for(10)
+            places = await call_all(node, range(10), Unhurried.where)
+            key, owner = next((key, place) for key, place in enumerate(places) if place != node.name)
+            monkeypatch.setattr(Unhurried, "takes_s", 30.0)
+            sim.pause(sim.short(owner), 6)
+            await sim.run_for(8 + member_record.CLEAR_UP_S)
+            monkeypatch.setattr(Unhurried, "takes_s", 0.0)
+            await node.singletons.move(node.singletons.partition_of(Unhurried, key), owner)
+            ref = node.entity(Unhurried, key).within(1)
+            for _ in range(30):
+                await ref.call(Unhurried.where)
+                await sim.run_for(1)
+            assert await ref.call(Unhurried.where) == owner
+
+    simulate(main)
+
+
+def test_a_partition_answers_while_the_entities_of_others_wait_to_be_stopped() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1) as sim:
+            clock = (await sim.up("n1")).runtime.clock
+            backlog, stopped = Backlog(clock, 1), list[int]()
+            backlog.add(stopped.append, range(2 * departures.AT_ONCE))
+            async with departures.Departures(clock, backlog).turn(lambda: 1, lambda: True):
+                assert len(stopped) > departures.AT_ONCE
+
+    simulate(main)
+
+
+class Plain(Tally):
+    """Its `hand_over` is no `async def`, but does what its key says."""
+
+    calls: ClassVar[list[object]] = []
+
+    def hand_over(self) -> Any:
+        self.calls.append(self.name)
+        match self.name:
+            case "raises":
+                raise CallerError(KeyError())
+            case "returns a coroutine":
+                return asyncio.sleep(0.1, self.count)
+            case "returns a task":
+                return asyncio.create_task(asyncio.sleep(0.1, self.count))
+            case "leaves a task":
+                self.left = asyncio.create_task(asyncio.sleep(100))
+        return self.count
+
+
+def test_a_plain_hand_over_is_called_once_and_its_result_is_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+    monkeypatch.setattr(Plain, "calls", [])
+    counts = {"raises": 1, "returns a coroutine": 2, "returns a task": 2, "leaves a task": 2, "returns": 2}
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[Plain]) as sim:
+            node = await sim.up("n1")
+            for key in counts:
+                await node.entity(Plain, key).within(60).call(Plain.add)
+            await sim.stop("n1", drain_s=None)
+            assert Plain.calls == list(counts)
+            sim.restart("n1")
+            node = await sim.up("n1")
+            assert {key: await node.entity(Plain, key).within(60).call(Plain.add) for key in counts} == counts
 
     simulate(main)
