@@ -40,14 +40,16 @@ def table(
 def gigabyte(size_mib: Annotated[int, typer.Option(min=1, help="the size of the message")] = 1024) -> None:
     """Send one huge message during 1,000 calls a second. Exit with 1 if it is damaged or their p99 reaches 10 ms."""
     transfer = proof.run(size_mib)
-    p50, p99, longest = (percentile(transfer.latencies_s, share) for share in (0.5, 0.99, 1))
     state = "intact" if transfer.intact else "DAMAGED"
     print(f"{size_mib} MiB arrived {state} in {transfer.seconds:.2f} s")
+    for when, latencies_s in (("before", transfer.control_s), ("meanwhile", transfer.latencies_s)):
+        p50, p99, longest = (1e3 * percentile(latencies_s, share) for share in (0.5, 0.99, 1))
+        print(f"{len(latencies_s)} calls {when}: p50 {p50:.2f} ms, p99 {p99:.2f} ms, max {longest:.2f} ms")
+    held = transfer.intact and percentile(transfer.latencies_s, 0.99) < proof.P99_LIMIT_S
     print(
-        f"{len(transfer.latencies_s)} calls meanwhile: p50 {1e3 * p50:.2f} ms, "
-        f"p99 {1e3 * p99:.2f} ms (must be under {1e3 * proof.P99_LIMIT_S:.0f}), max {1e3 * longest:.2f} ms"
+        f"the limit for the p99 is {1e3 * proof.P99_LIMIT_S:.0f} ms: it has {'held' if held else 'NOT held'}"
     )
-    if not transfer.intact or p99 >= proof.P99_LIMIT_S:
+    if not held:
         raise typer.Exit(1)
 
 

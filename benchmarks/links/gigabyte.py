@@ -3,6 +3,8 @@
 The calls are an open loop. Each starts when it is due, whether or not earlier calls have returned, and its latency counts
 from that time. So a blocked event loop counts against every call that was due meanwhile. The latency includes the
 lateness of the loop's timer, which is about 1 ms at most.
+
+The same calls are timed before the transfer. On a virtual machine whose host is busy, those may miss the limit, too.
 """
 
 import asyncio
@@ -18,13 +20,15 @@ from . import child, ours
 from .method import MIB, PING_S, SMALL_BYTES, Plan
 
 P99_LIMIT_S = 0.010
-LEAD_S = 0.2  # of calls before the transfer; they are not counted
+LEAD_S = 0.2  # of calls that are not counted
+CONTROL_S = 3.0  # of calls before the transfer
 
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
     seconds: float  # from the send until the receiver's confirmation arrived
     latencies_s: list[float]  # of the calls that were due in that time
+    control_s: list[float]  # of those that were due before it
     intact: bool
 
 
@@ -54,7 +58,7 @@ async def _transfer(address: str, payload: bytes) -> Transfer:
 
     async with ours.connect(address) as client:
         calling = client.spawn(caller)
-        await asyncio.sleep(LEAD_S)
+        await asyncio.sleep(LEAD_S + CONTROL_S)
         began = now()
         try:
             received = await client.stream(payload, lambda: False)
@@ -62,4 +66,6 @@ async def _transfer(address: str, payload: bytes) -> Transfer:
             ended = now()
             await calling
         intact = received == 1 and await client.last_digest() == await ours.digest(payload)
-    return Transfer(ended - began, [latency for due, latency in latencies.items() if due >= began], intact)
+    during = [latency for due, latency in latencies.items() if due >= began]
+    before = [latency for due, latency in latencies.items() if began - CONTROL_S <= due < began]
+    return Transfer(ended - began, during, before, intact)
