@@ -8,7 +8,6 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.packing import pack
-from quorate.core.values.pid import Pid
 
 from .call_results import encode_error
 from .peer_state import suspend
@@ -52,33 +51,33 @@ class RemoteReply:
             except EncodeError:
                 self._kernel.codec.encode(value, "result")  # its error names the part of the result
                 raise
-            self._send(payload, attachments, CURRENT_PID.get())
+            self._send(payload, attachments)
         except (EncodeError, TooLarge, Busy) as error:
             self.fail(ResultLost(f"the call was carried out, but its result cannot be sent: {error}"))
 
     def fail(self, error: Exception) -> None:
-        # A call may fail in the code of whoever has killed its callee.
-        replier = None if self._callee_is_dead() else CURRENT_PID.get()
         try:
-            self._send(self._failure(error), [], replier)
+            self._send(self._failure(error), [])
         except (TooLarge, Busy):
-            lost = ResultLost(
-                f"the call has raised {type(error).__name__:.100}, which is too large to be sent"
+            self._send(
+                self._failure(
+                    ResultLost(
+                        f"the call has raised {type(error).__name__:.100}, which is too large to be sent"
+                    )
+                ),
+                [],
             )
-            self._send(self._failure(lost), [], replier)
-
-    def _callee_is_dead(self) -> bool:
-        return self._callee is not None and self._callee not in self._kernel.cells
 
     def _failure(self, error: Exception) -> bytes:
         return pack([FAILURE, self.reply_id, self.creation, *encode_error(self._kernel.codec, error)])
 
-    def _send(self, payload: bytes, attachments: list[bytes], replier: Pid | None) -> None:
+    def _send(self, payload: bytes, attachments: list[bytes]) -> None:
         lane = self._lane_to(self.node, self.creation)
         if lane is None:
             return
+        replier = CURRENT_PID.get()
         sender = replier.serial if replier else 0
-        if not sender and self._callee and self._callee_is_dead():
-            sender = self._callee  # its last reply comes before its exit signals
+        if not sender and self._callee and self._callee not in self._kernel.cells:
+            sender = self._callee  # `NoProcess` comes after its last messages
         if lane.send_signal(payload, sender, self._receiver, attachments, WhenFull.REPLY):
             suspend(self._kernel, lane, replier, self._receiver)

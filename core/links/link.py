@@ -405,8 +405,10 @@ class Link:
     def _stalled(self, lane: Lane, connection: Connection, now: float) -> bool:
         """Whether data has waited for `stall_s`, while the peer took none."""
         taken = self.signals.stalled_at if lane is Lane.SIGNALS else None
-        if taken is not None:  # its confirmations may wait behind its own fragments
-            taken += self._assembly.received_bytes
+        if lane is Lane.SIGNALS and self._waiting is not None:  # for the reply to UNNEEDED
+            taken = 0
+        if taken is not None:  # its reply may wait behind its own signals
+            taken += self._assembly.received_bytes + self._received
         if connection.paused:
             taken = connection.bytes_sent - connection.transport_bytes
         if taken is None or taken != self._stalled_at[lane]:
@@ -429,6 +431,8 @@ class Link:
             self._timer.cancel()
             self._timer = None
         self._assembly.clear()
+        if self._waiting is not None and self.unsent() is None:
+            self._waiting.drop()
         # All of it is copied to the transport now, so after an error, only a little is.
         unconfirmed = self.signals.stop(self._config.high_water_bytes + (0 if report else RESERVE_BYTES))
         if tell:

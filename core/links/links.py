@@ -503,6 +503,8 @@ class Links:
         if unsent is not None and not self._stopping:
             self._awaited[link.peer.name] = unsent
             self._dialing.again(NodeName.parse(link.peer.name))
+        elif unsent is not None:
+            unsent.drop()
         self._endpoint.counters.links_lost += 1
         log.info("%s: link to %s is down: %s", self.name, link.peer.name, reason)
         self._notify("link_down", self._listener.link_down, link.peer, reason, unsent)

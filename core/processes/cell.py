@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.task_driver import TaskDriver
 from quorate.core.values.pid import KILL, KILLED, SHUTDOWN, Down, ExitSignal, MonitorRef, Pid
 from quorate.core.values.text import safe_repr
@@ -364,8 +365,16 @@ class Cell:
     def _fail_calls(self, mailbox: deque[Any]) -> Iterator[None]:
         for message in mailbox:
             if type(message) is Request:
-                message.fail(no_process(self.pid))
+                self.as_sender(message.fail, no_process(self.pid))
                 yield
+
+    def as_sender(self, act: Callable[..., object], *args: object) -> None:
+        """Call `act(*args)`. What it sends keeps its place among the signals of this process, whoever has caused it."""
+        token = CURRENT_PID.set(self.pid)
+        try:
+            act(*args)
+        finally:
+            CURRENT_PID.reset(token)
 
     def arm_deadline(self) -> None:
         """Start the exit deadline. When it expires, the process is abandoned."""

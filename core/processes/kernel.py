@@ -150,7 +150,7 @@ class Kernel:
                 timer.cancel()
         parent_info = self.parents.pop(cell.pid.serial, None)
         for reply_after_exit in cell.replies_after_exit():
-            self.signal(Context().run, reply_after_exit)
+            self.signal(cell.as_sender, reply_after_exit)
         if cell.links or cell.monitored_by or cell.monitors:
             self.in_slices(self._notify_of_exit(cell))
         if self._stopping and parent_info is not None and parent_info.supervises:

@@ -174,7 +174,8 @@ class TaskCell(BodyCell):
     def finish(self) -> None:
         reply, self._reply = self._reply, None
         if reply is not None:
-            reply.fail(CalleeExited(f"task {self.describe()} exited: {safe_repr(self.reason)}", self.reason))
+            why = CalleeExited(f"task {self.describe()} exited: {safe_repr(self.reason)}", self.reason)
+            self.as_sender(reply.fail, why)
         super().finish()
 
 

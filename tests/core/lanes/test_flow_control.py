@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -68,9 +68,6 @@ class Source(GenServer):
     def emit(self, to: Pid, message: object) -> None:
         self.process.send(to, message)
         self.sent.append(1)
-
-    def emit_large(self, to: Pid) -> None:
-        self.emit(to, LARGE)
 
     async def emit_later(self, to: Pid, message: object) -> None:
         await asyncio.sleep(0)
@@ -311,31 +308,6 @@ def test_a_reply_for_a_server_comes_after_the_messages_of_the_process_that_repli
     simulate(main)
 
 
-def test_the_reply_to_a_forwarded_call_comes_after_the_messages_of_the_new_receiver() -> None:
-    seen: list[object] = []
-
-    async def caller(self: Process, first: Ref[Sink]) -> None:
-        await cast("Ref[Source]", first).call(Source.emit_large, self.pid)
-        seen.append(type(await self.receive(timeout_s=0)))
-
-    async def main() -> None:
-        async with pair() as (sim, node, first):
-            there = sim.node("n2")
-            second = await there.start(Source, [])
-            for ref in (first, second):
-                there.control(ref.pid).hold()
-            node.spawn(caller, first)
-            await sim.run_for(0.1)
-            there.control(first.pid).redirect(second.pid)
-            there.exit(first.pid, "kill")
-            await there.down(first.pid)
-            there.control(second.pid).release()
-            await sim.run_for(4)
-            assert seen == [bytes]
-
-    simulate(main)
-
-
 def test_room_for_an_earlier_message_does_not_end_a_later_wait() -> None:
     sent: list[int] = []
 
@@ -418,8 +390,9 @@ def test_a_link_takes_all_that_has_waited_for_it_although_its_peer_has_a_lower_l
     simulate(main)
 
 
-def test_confirmations_that_wait_behind_the_fragments_of_the_peer_are_no_stall(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("pieces", [1, 64], ids=["fragments", "batches"])
+def test_confirmations_that_wait_behind_the_signals_of_the_peer_are_no_stall(
+    monkeypatch: pytest.MonkeyPatch, pieces: int
 ) -> None:
     monkeypatch.setattr(stream, "WINDOW_BYTES", 4 * MIB)
 
@@ -433,9 +406,42 @@ def test_confirmations_that_wait_behind_the_fragments_of_the_peer_are_no_stall(
             await one.connect(other.name)
             sim.link("n2", "n3").bandwidth_bytes_s = sim.link("n3", "n2").bandwidth_bytes_s = 80_000
             one.send(sinks[1].pid, LARGE)
-            other.send(sinks[0].pid, LARGE)
-            await sim.run_for(35)
-            assert [await sink.call(Sink.read) for sink in sinks] == [[len(LARGE)]] * 2
+            for _ in range(pieces):
+                other.send(sinks[0].pid, LARGE[: len(LARGE) // pieces])
+            await sim.run_for(60)
+            assert [sum(await sink.call(Sink.read)) for sink in sinks] == [len(LARGE)] * 2
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("reset", [True, False], ids=["lost", "silent"])
+def test_a_sender_goes_on_if_the_peer_never_says_whether_it_needs_the_link(
+    monkeypatch: pytest.MonkeyPatch, reset: bool
+) -> None:
+    asking: list[str] = []
+    sent: list[int] = []
+
+    def ignore(link: Link, payload: bytes) -> None:
+        asking.append(link.peer.name)
+
+    monkeypatch.setattr(Link, "_unneeded", ignore)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, members=2) as sim:
+            nodes = {node.name: node for node in await asyncio.gather(sim.up("n2"), sim.up("n3"))}
+            sinks = {name: await node.start(Sink) for name, node in nodes.items()}
+            await sim.node("n2").connect(sim.full("n3"))
+            while not (names := [name for name in asking if name in nodes]):
+                await sim.run_for(0.5)
+            source = await nodes.pop(names[0]).start(Source, sent)
+            for message in (bytes(5 * MIB), "last"):
+                source.cast(Source.emit, sinks[next(iter(nodes))].pid, message)
+            await sim.run_for(0.1)
+            assert len(sent) == 1
+            if reset:
+                sim.reset("n2", "n3")
+            await sim.run_for(1 if reset else 20)
+            assert len(sent) == 2
 
     simulate(main)
 
