@@ -88,6 +88,7 @@ from .runtime.real import RealClock, RealEntropy, RealNetwork, make_temporary_di
 from .runtime.real_disk import RealDisk
 from .runtime.slices import SLICE_S, URGENT, fair_share
 from .runtime.timers import MessageTimer, sleep, timeout
+from .scheduling.call_context import current_sender
 from .servers.control import ProcessControl
 from .servers.dependents import Dependents
 from .servers.gen_server import GenServer
@@ -260,6 +261,7 @@ __all__ = [
     "call_method",
     "canonical",
     "child",
+    "current_sender",
     "decode_result",
     "encode_error",
     "encode_value",

@@ -97,6 +97,12 @@ class Passed:
         """Whether its sender waits for a reply."""
         return bool(getattr(self.caller, "is_call", False))
 
+    def may_share_sender(self, other: "Passed") -> bool:
+        """Whether both may be from the same process. Only the node of the sender is always known."""
+        routers = [getattr(one.caller, "router", None) for one in (self, other)]
+        senders = [getattr(one.caller, "sender", None) for one in (self, other)]
+        return routers[0] == routers[1] and (None in senders or senders[0] == senders[1])
+
     def reply(self, value: object) -> None:
         self.entity = None
         self.caller.reply(value)

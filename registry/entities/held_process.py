@@ -47,7 +47,7 @@ class Handed:
 class HeldProcess:
     """The process of a singleton or an entity, once it has started."""
 
-    __slots__ = ("_handing", "_held_at", "_returned", "control", "draining", "retired", "retiring", "server")
+    __slots__ = ("_begun", "_handing", "_held_at", "control", "draining", "retired", "retiring", "server")
 
     def __init__(self) -> None:
         self.server: Singleton[Any] | None = None
@@ -57,7 +57,7 @@ class HeldProcess:
         self.retiring = 0  # calls of `retire` in progress
         self._held_at = 0.0  # since when no further message begins
         self._handing: asyncio.Future[Handed] | None = None  # while `hand_over` runs
-        self._returned: tuple[object, ...] = ()  # the result of the call in `hand_over_now`
+        self._begun: Handed | Awaitable[object] | None = None  # by `hand_over_now`
 
     @property
     def pid(self) -> Pid | None:
@@ -239,10 +239,12 @@ class HeldProcess:
         control.dependents.end()
         control.dependents.exempt()
         result = control.run_now(lambda server: server.hand_over())
-        self._returned = (result,)
-        if isawaitable(result) or control.dependents:
+        if isawaitable(result):
+            self._begun = result
             return None
-        return Handed.of(marked(self.server, result), encode)
+        control.dependents.end()
+        handed = self._begun = Handed.of(marked(self.server, result), encode)
+        return None if control.dependents else handed
 
     async def hand_over(
         self, pacer: Pacer, patience_s: Callable[[], float], encode: Callable[[object], bytes]
@@ -252,15 +254,18 @@ class HeldProcess:
         If `hand_over` is running already, wait for that call, because a second one may find the state given away.
         Raises what `hand_over` raises, and `HandOverTooSlow` after a `Countdown` of `patience_s()` seconds.
         """
-        control, returned, self._returned = self.control, self._returned, ()
+        control, begun, self._begun = self.control, self._begun, None
         assert control is not None and control.dependents is not None
-        if self._handing is None and not returned:
+        if isinstance(begun, Handed):
+            await control.dependents.ended()
+            return begun
+        if self._handing is None and begun is None:
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await control.dependents.ended()
 
         async def hand(server: Singleton[Any]) -> Handed:
-            if returned:
-                return Handed.of(await released(server, control, *returned), encode)
+            if begun is not None:
+                return Handed.of(await released(server, control, begun), encode)
             return Handed.of(None if self.retired else await release(server, control), encode)
 
         countdown = Countdown(pacer, patience_s())

@@ -118,9 +118,11 @@ class Partition(Singleton[Left]):
         if self._over or not (self.around.gate() and opened) or message.key in self._adopting:
             self._unbegun.append(message)
             return
-        if not self._open:  # it must not overtake those that are held
-            earlier = [one for one in self._unbegun if one.key == message.key]
-            self._unbegun = [one for one in self._unbegun if one.key != message.key]
+        if not self._open:  # it must not overtake those of its sender that are held
+            earlier = {
+                one: None for one in self._unbegun if one.key == message.key and one.may_share_sender(message)
+            }
+            self._unbegun = [one for one in self._unbegun if one not in earlier]
             for one in sorted(earlier, key=lambda one: one.number):
                 self._pass_on(one)
         self._pass_on(message)

@@ -480,10 +480,10 @@ async def release(server: Singleton[Any], control: ProcessControl) -> object:
     return state
 
 
-async def released(server: Singleton[Any], control: ProcessControl, result: object) -> object:
+async def released(server: Singleton[Any], control: ProcessControl, result: Awaitable[object]) -> object:
     """The rest of `release`, after `hand_over` has returned `result`."""
     assert control.dependents is not None
-    state = marked(server, await result if isawaitable(result) else result)
+    state = marked(server, await result)
     await control.dependents.ended()
     return state
 

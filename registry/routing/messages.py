@@ -47,6 +47,7 @@ class Call:
     args: tuple[Any, ...]
     kwargs: Mapping[str, Any]
     chain: tuple[Pid, ...]
+    sender: int | None = None  # see `current_sender`; None if it was packed on its way
 
 
 @record(frozen=True, slots=True)

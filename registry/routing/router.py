@@ -33,6 +33,7 @@ from quorate.core import (
     RemoteError,
     Request,
     TooLarge,
+    current_sender,
     exception_parts,
     method_name,
     start_proxy,
@@ -235,7 +236,9 @@ class SingletonProxy:
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
         if type(message) is Request:
-            content: object = Call(message.method, message.args, message.kwargs, message.chain)
+            content: object = Call(
+                message.method, message.args, message.kwargs, message.chain, current_sender()
+            )
             pending = PendingMessage(content, message if message.caller is not None else None)
             if message.method == ENTITY:
                 message.name_target(EntityTarget(self, message.args[0]), message.args[1])

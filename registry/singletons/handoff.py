@@ -50,7 +50,11 @@ async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
     if not _may_link(runner):
         runner.send_message(runner.machine.prepare_failed, effect.fence, effect.attempt)
         return
-    if instance is None or instance.control is None or not await _take_state_in_turn(runner, instance):
+    if instance is None or instance.control is None:
+        return
+    if isinstance(instance.server, Partition) and not await _has_turn(runner, instance.server, effect):
+        return
+    if not await take_state(runner, instance, Phase.LEAVING):
         return
     assert instance.encoded is not None
     machine, may_move = runner.machine, _may_move(runner, len(instance.encoded))
@@ -59,17 +63,18 @@ async def hand_over(runner: RunnerBase, effect: o.HandOver) -> None:
     )
 
 
-async def _take_state_in_turn(runner: RunnerBase, instance: Instance) -> bool:
-    """`take_state` for a move. A partition waits for its turn first, unless the node stops."""
-    machine, attempt = runner.machine, runner.machine.attempt
-    if not isinstance(instance.server, Partition):
-        return await take_state(runner, instance, Phase.LEAVING)
+async def _has_turn(runner: RunnerBase, partition: Partition, effect: o.HandOver) -> bool:
+    """Wait for the turn of a partition, unless the node stops. Returns False if its move was called off meanwhile."""
+    machine = runner.machine
 
     def wanted() -> bool:
-        return machine.phase is Phase.LEAVING and machine.attempt == attempt
+        leaving = machine.phase is Phase.LEAVING and machine.attempt == effect.attempt
+        return leaving and machine.where is not None and machine.where.host == machine.target
 
-    async with runner.host.departures.turn(instance.server.running, lambda: wanted() and not machine.closing):
-        return wanted() and await take_state(runner, instance, Phase.LEAVING)
+    await runner.host.departures.turn(partition.running(), lambda: wanted() and not machine.closing)
+    if not wanted():
+        runner.send_message(machine.stayed, effect.fence, effect.attempt)
+    return wanted()
 
 
 def _may_link(runner: RunnerBase) -> bool:

@@ -119,7 +119,7 @@ def deliver(runner: RunnerBase, instance: Instance, number: int, envelope: Envel
     """Put a message into the mailbox of the process."""
     assert instance.pid is not None
     instance.mark_used()
-    reply = Handled(runner, number, envelope.message.call)
+    reply = Handled(runner, number, envelope)
     try:
         content = unpack_content(runner.host.codec, envelope.message.body)
     except DecodeError as error:
@@ -128,6 +128,7 @@ def deliver(runner: RunnerBase, instance: Instance, number: int, envelope: Envel
         )
         return
     if isinstance(content, Call):
+        reply.sender = content.sender
         request = Request(content.method, content.args, content.kwargs, reply, content.chain)
     else:
         request = Request(MESSAGE, (content.message,), {}, reply)

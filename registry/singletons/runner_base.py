@@ -22,7 +22,7 @@ from quorate.registry.records.keys import PartitionName, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_checkpoint
 from quorate.registry.routing import delivery_machine as d
-from quorate.registry.routing.delivery_machine import Delivery
+from quorate.registry.routing.delivery_machine import Delivery, Envelope
 from quorate.registry.routing.messages import (
     REMINDER,
     CallAnswer,
@@ -361,12 +361,14 @@ class RunnerBase:
 class Handled:
     """Sends the process's reply to one message to the router that the message came from, if a caller waits."""
 
-    __slots__ = ("is_call", "number", "runner")
+    __slots__ = ("is_call", "number", "router", "runner", "sender")
 
-    def __init__(self, runner: RunnerBase, number: int, is_call: bool) -> None:
+    def __init__(self, runner: RunnerBase, number: int, envelope: Envelope) -> None:
         self.runner = runner
         self.number = number
-        self.is_call = is_call
+        self.is_call = envelope.message.call
+        self.router = envelope.router
+        self.sender: int | None = None  # see `Call`
 
     def reply(self, value: object) -> None:
         self.runner.host.transport.submit(self.runner.handled, self.number, value, None)

@@ -2,7 +2,8 @@
 
 import asyncio
 import gc
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 
@@ -122,81 +123,96 @@ def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_s
 
 
 class Unhurried(Singleton[int]):
-    """Takes a moment to hand over. `leaving` has the entities that do so now, and `most` the highest number of them."""
+    """Takes `takes_s` seconds to hand over. `stopped` has the names of those that have begun to."""
 
-    leaving: ClassVar[set[object]] = set()
-    most: ClassVar[int] = 0
-    takes_s: ClassVar[float] = 0.1
+    stopped: ClassVar[list[object]] = []
+    takes_s: ClassVar[float] = 0.0
 
     def take_over(self, state: int | None) -> None:
         self.count = state or 0
 
     async def hand_over(self) -> int:
-        Unhurried.leaving.add(self.name)
-        Unhurried.most = max(Unhurried.most, len(Unhurried.leaving))
+        self.stopped.append(self.name)
         await asyncio.sleep(self.takes_s)
-        Unhurried.leaving.discard(self.name)
         return self.count
 
     def add(self) -> int:
         self.count += 1
         return self.count
 
-    async def hang(self) -> None:
-        await asyncio.Event().wait()
-
     def where(self) -> str:
         return self.pid.node
-
-
-@pytest.fixture
-def large_partitions(monkeypatch: pytest.MonkeyPatch) -> range:
-    """The keys of so many entities that each of 16 partitions has to move by itself."""
-    monkeypatch.setattr(keys, "PARTITIONS", 16)
-    monkeypatch.setattr(departures, "AT_ONCE", 5)
-    monkeypatch.setattr(Unhurried, "most", 0)
-    monkeypatch.setattr(Unhurried, "leaving", set())
-    return range(16 * 20)
 
 
 async def call_all(node: Node, some: Iterable[int], method: Callable[[Unhurried], T]) -> list[T]:
     return await asyncio.gather(*(node.entity(Unhurried, key).within(60).call(method) for key in some))
 
 
-def test_large_partitions_move_in_turn_and_answer_until_then(large_partitions: range) -> None:
+@asynccontextmanager
+async def large_partitions(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Simulation, list[int]]]:
+    """A cluster in which each partition has to move by itself, and the keys of the entities on n1."""
+    monkeypatch.setattr(keys, "PARTITIONS", 16)
+    monkeypatch.setattr(departures, "AT_ONCE", 5)
+    monkeypatch.setattr(departures, "LOOK_S", 0.2)
+    monkeypatch.setattr(Unhurried, "stopped", [])
+    async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
+        caller = await sim.up("n2")
+        await sim.run_for(10)
+        await call_all(caller, range(16 * 20), Unhurried.add)
+        places = await call_all(caller, range(16 * 20), Unhurried.where)
+        yield sim, [key for key, place in enumerate(places) if place == sim.full("n1")]
+
+
+def test_large_partitions_move_in_turn_and_answer_until_then(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
-            source, caller = await sim.up("n1"), await sim.up("n2")
-            await sleep(caller.runtime.clock, 10.0)
-            await call_all(caller, large_partitions, Unhurried.add)
-            places = await call_all(caller, large_partitions, Unhurried.where)
-            here = [key for key, place in enumerate(places) if place == source.name]
-            draining = asyncio.ensure_future(source.drain(20.0))
-            while not Unhurried.leaving:
-                await sleep(caller.runtime.clock, 0.01)
-            places = await call_all(caller, here, Unhurried.where)
-            assert places.count(source.name) > len(here) / 2
+        async with large_partitions(monkeypatch) as (sim, here):
+            draining = asyncio.ensure_future(sim.node("n1").drain(20.0))
+            while not Unhurried.stopped:
+                await sim.run_for(0.01)
+            places = await call_all(sim.node("n2"), here, Unhurried.where)
+            assert places.count(sim.full("n1")) > len(here) / 2
             assert not (await draining).left
-            assert Unhurried.most < 40 < len(here)
-            assert set(await call_all(caller, large_partitions, Unhurried.add)) == {2}
+            assert set(await call_all(sim.node("n2"), here, Unhurried.add)) == {2}
 
     simulate(main)
 
 
-def test_a_large_partition_that_cannot_move_does_not_keep_the_turn(large_partitions: range) -> None:
+def test_a_partition_whose_entities_wait_does_not_keep_the_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Unhurried, "takes_s", 5.0)
+
     async def main() -> None:
-        async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
-            source, caller = await sim.up("n1"), await sim.up("n2")
-            await sleep(caller.runtime.clock, 10.0)
-            places = await call_all(caller, large_partitions, Unhurried.where)
-            here = [key for key, place in enumerate(places) if place == source.name]
-            for key in here[:2]:
-                caller.entity(Unhurried, key).cast(Unhurried.hang)
-            await sleep(caller.runtime.clock, 1.0)
-            source.singletons.draining = True
-            await sleep(caller.runtime.clock, 5.0)
-            running = [cell for cell in source.kernel.cells.values() if cell.label == "Unhurried"]
-            assert 0 < len(running) < 60 < len(here)
+        async with large_partitions(monkeypatch) as (sim, here):
+            sim.node("n1").singletons.draining = True
+            await sim.run_for(3)
+            assert len(Unhurried.stopped) == len(here)
+
+    simulate(main)
+
+
+def test_a_partition_that_is_assigned_back_before_its_turn_stops_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with large_partitions(monkeypatch) as (sim, here):
+            singletons = sim.node("n1").singletons
+            parts = list(dict.fromkeys(singletons.partition_of(Unhurried, key) for key in here))
+            for short in ("n2", "n1"):
+                await asyncio.gather(*(singletons.move(part, sim.full(short)) for part in parts))
+                await sim.run_for(0.05)
+            await sim.run_for(5)
+            assert 0 < len(Unhurried.stopped) < len(here) / 2
+
+    simulate(main)
+
+
+def test_a_turn_comes_after_the_entities_that_already_wait_to_be_stopped() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1) as sim:
+            clock = (await sim.up("n1")).runtime.clock
+            backlog, stopped = Backlog(clock, 1), list[int]()
+            backlog.add(stopped.append, range(2 * departures.AT_ONCE))
+            await departures.Departures(clock, backlog).turn(1, lambda: True)
+            assert len(stopped) > departures.AT_ONCE
 
     simulate(main)
 
@@ -226,18 +242,6 @@ def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
     simulate(main)
 
 
-def test_a_partition_answers_while_the_entities_of_others_wait_to_be_stopped() -> None:
-    async def main() -> None:
-        async with Simulation(seed=1, nodes=1) as sim:
-            clock = (await sim.up("n1")).runtime.clock
-            backlog, stopped = Backlog(clock, 1), list[int]()
-            backlog.add(stopped.append, range(2 * departures.AT_ONCE))
-            async with departures.Departures(clock, backlog).turn(lambda: 1, lambda: True):
-                assert len(stopped) > departures.AT_ONCE
-
-    simulate(main)
-
-
 class Plain(Tally):
     """Its `hand_over` is no `async def`, but does what its key says."""
 
@@ -253,8 +257,11 @@ class Plain(Tally):
             case "returns a task":
                 return asyncio.create_task(asyncio.sleep(0.1, self.count))
             case "leaves a task":
-                self.left = asyncio.create_task(asyncio.sleep(100))
+                self.left = asyncio.create_task(self._clean_up())
         return self.count
+
+    async def _clean_up(self) -> None:
+        self.calls.append("a task that was left")
 
 
 def test_a_plain_hand_over_is_called_once_and_its_result_is_saved(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -470,6 +470,23 @@ def test_a_call_that_a_move_waits_for_does_not_overtake_a_cast() -> None:
     simulate(main)
 
 
+@pytest.mark.parametrize("short", ["n1", "n2", "n3"])
+def test_a_call_that_a_move_waits_for_does_not_wait_for_the_messages_of_others(short: str) -> None:
+    async def main() -> None:
+        async with cluster(Bot) as sim:
+            sender, receiver = await bot(sim, X), await bot(sim, Y)
+            other = await sim.node(short).singleton(Name(Bot, Y))
+            await receiver.call(Bot.read)
+            sender.cast(Bot.cast_and_call, receiver)
+            moving = asyncio.ensure_future(move(sim))
+            await sim.run_for(0.5)
+            other.cast(Bot.note, 3)
+            await moving
+            assert await other.call(Bot.read) == [1, 2, 3]
+
+    simulate(main)
+
+
 def test_one_whose_class_no_node_exports_is_removed_once_one_does() -> None:
     async def main() -> None:
         async with cluster(Stored) as sim:
