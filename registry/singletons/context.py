@@ -10,10 +10,10 @@ from typing import Any
 from quorate.consensus import Store, StoreError
 from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, TooLarge
 from quorate.registry.backlog import Backlog
-from quorate.registry.entities.departures import Departures
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
 from quorate.registry.entities.versions import Versioned
+from quorate.registry.placement.departures import Departures
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.parking import Parking

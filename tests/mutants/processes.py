@@ -65,12 +65,12 @@ SIGNALS = (
     Mutant(
         "Down overtakes the answer",
         "processes/kernel.py",
-        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(reply_after_exit)\n"
+        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(cell.as_sender, reply_after_exit)\n"
         "        if cell.links or cell.monitored_by or cell.monitors:\n",
         "        for ref, on_down in (cell.monitored_by or {}).items():\n"
         "            self.signal(on_down, Down(ref, cell.pid, cell.reason))\n"
         "        cell.monitored_by = None\n"
-        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(reply_after_exit)\n"
+        "        for reply_after_exit in cell.replies_after_exit():\n            self.signal(cell.as_sender, reply_after_exit)\n"
         "        if cell.links or cell.monitored_by or cell.monitors:\n",
         first="servers/test_gen_server_life.py::test_who_hears_of_the_end_of_a_server_has_had_its_answer_before[simulation-here]",
     ),

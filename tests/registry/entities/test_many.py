@@ -14,7 +14,7 @@ from quorate.core import sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
 from quorate.registry.backlog import Backlog
-from quorate.registry.entities import departures
+from quorate.registry.placement import departures
 from quorate.registry.records import keys
 from quorate.registry.singletons import member_record, service
 
