@@ -99,7 +99,7 @@ class Checkpoints:
         return saved.last is not None and _fence_in(saved.last) == self._fence()
 
     def left(self, saved: Saved, state: bytes | None) -> list[Any]:
-        """What a later owner has to know to save this state, which the store has not taken; and whether that is the one it has."""
+        """What a later owner has to know to save this state. The last item says whether the store already has an equal one."""
         return [state, saved.revision, self._fence(), saved.is_state(state)]
 
     async def adopt(self, key: bytes, left: list[Any]) -> bool:

@@ -11,7 +11,7 @@ from quorate.core import Clock, EncodeError, Pid, ProcessControl, ProcessNode, s
 
 from .pacer import Countdown, Pacer
 from .schedule import Work
-from .singleton import Singleton, release, released
+from .singleton import Singleton, finish_release, release
 from .versions import marked
 
 HOLD_S = 0.1  # while reentrant calls are in progress, other messages are held for this long ...
@@ -265,7 +265,7 @@ class HeldProcess:
 
         async def hand(server: Singleton[Any]) -> Handed:
             if begun is not None:
-                return Handed.of(await released(server, control, begun), encode)
+                return Handed.of(await finish_release(server, control, begun), encode)
             return Handed.of(None if self.retired else await release(server, control), encode)
 
         countdown = Countdown(pacer, patience_s())

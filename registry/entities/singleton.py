@@ -480,7 +480,9 @@ async def release(server: Singleton[Any], control: ProcessControl) -> object:
     return state
 
 
-async def released(server: Singleton[Any], control: ProcessControl, result: Awaitable[object]) -> object:
+async def finish_release(
+    server: Singleton[Any], control: ProcessControl, result: Awaitable[object]
+) -> object:
     """The rest of `release`, after `hand_over` has returned `result`."""
     assert control.dependents is not None
     state = marked(server, await result)

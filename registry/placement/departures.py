@@ -11,7 +11,7 @@ from collections.abc import Callable
 from quorate.core import Clock, sleep
 from quorate.registry.backlog import Backlog
 
-AT_ONCE = 300  # entities that wait to be stopped, from which on a further partition waits
+AT_ONCE = 300  # while this many entities wait to be stopped, no further partition begins to move
 LOOK_S = 0.01
 
 

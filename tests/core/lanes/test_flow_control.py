@@ -390,9 +390,9 @@ def test_a_link_takes_all_that_has_waited_for_it_although_its_peer_has_a_lower_l
     simulate(main)
 
 
-@pytest.mark.parametrize("pieces", [1, 64], ids=["fragments", "batches"])
+@pytest.mark.parametrize(("pieces", "limit_s"), [(1, 35), (64, 60)], ids=["fragments", "batches"])
 def test_confirmations_that_wait_behind_the_signals_of_the_peer_are_no_stall(
-    monkeypatch: pytest.MonkeyPatch, pieces: int
+    monkeypatch: pytest.MonkeyPatch, pieces: int, limit_s: float
 ) -> None:
     monkeypatch.setattr(stream, "WINDOW_BYTES", 4 * MIB)
 
@@ -408,7 +408,7 @@ def test_confirmations_that_wait_behind_the_signals_of_the_peer_are_no_stall(
             one.send(sinks[1].pid, LARGE)
             for _ in range(pieces):
                 other.send(sinks[0].pid, LARGE[: len(LARGE) // pieces])
-            await sim.run_for(60)
+            await sim.run_for(limit_s)
             assert [sum(await sink.call(Sink.read)) for sink in sinks] == [len(LARGE)] * 2
 
     simulate(main)
