@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any, Final
+from weakref import WeakSet
 
 import grpc
 from aetcd import rpc
@@ -85,6 +86,8 @@ class Connection:
         self._origin: int | None = None
         self._cluster = 0  # the id of etcd's cluster
         self._reported: set[str] = set()
+        self._attempts: WeakSet[asyncio.Task[Any]] = WeakSet()
+        self._stream_ends: WeakSet[asyncio.Task[Any]] = WeakSet()
         self.problem = ""  # the last one, for messages
         self.lost_changes = ""  # how it was noticed that etcd has gone back to an older state
         self.term = 0  # the highest term of etcd that was seen in a reply
@@ -135,7 +138,9 @@ class Connection:
                     raise OutcomeUnknown(text) if sent or attempts else NoQuorum(text)
                 asked = self._current
                 if not large or asked not in attempts.values():
-                    attempts[asyncio.ensure_future(self._send(call, request, left_s))] = asked
+                    started = asyncio.ensure_future(self._send(call, request, left_s))
+                    attempts[started] = asked
+                    self._attempts.add(started)
                 attempt = await self._first(attempts, min(left_s, self._attempt_s))
                 if attempt is None:
                     self.leave(asked, TimeoutError())
@@ -182,7 +187,13 @@ class Connection:
         """Open a stream to the present member. The caller reads it, and calls `leave` when it breaks."""
         self.check()
         await self._log_in("", self._attempt_s)
-        return call(self._channels[self._current])(metadata=self._metadata())
+        # In its first step, a stream starts a task that waits for its end. gRPC does not return that task.
+        loop = asyncio.get_running_loop()
+        others: set[asyncio.Task[Any]] = set()
+        loop.call_soon(lambda: others.update(asyncio.all_tasks()))
+        stream = call(self._channels[self._current])(metadata=self._metadata())
+        loop.call_soon(lambda: self._stream_ends.update(asyncio.all_tasks() - others))
+        return stream
 
     def leave(self, asked: int, error: grpc.aio.AioRpcError | TimeoutError) -> None:
         """The member with this number did not do its work: use the next one from now on."""
@@ -210,13 +221,22 @@ class Connection:
         self.lost_changes = self.lost_changes or how
         self.check()
 
+    async def wait_for_replies(self) -> None:
+        """Wait until no request is under way, or they are late. Call this before their tasks are cancelled: see `close`."""
+        with suppress(TimeoutError):
+            async with timeout(self._clock, self._attempt_s):
+                while under_way := [attempt for attempt in self._attempts if not attempt.done()]:
+                    await asyncio.wait(under_way)
+
     async def close(self) -> None:
         """Cancel all calls, and wait until gRPC has reported their end.
 
         It reports to the event loop that made a call. If that is closed by then, an error is logged in the next loop that uses gRPC.
-        It has no way to wait for cancelled calls, but its reports are in one queue. So this makes one more call, which fails.
+        It has no way to wait for cancelled calls. So this waits for the tasks of the streams, which its threads may end late.
+        Then it makes one more call, which fails, because all reports are in one queue.
         """
         await asyncio.gather(*(channel.close() for channel in self._channels))
+        await asyncio.gather(*self._stream_ends, return_exceptions=True)
         async with grpc.aio.insecure_channel(_NOWHERE) as channel:
             with suppress(grpc.aio.AioRpcError):
                 await channel.unary_unary("/")(b"", timeout=0)

@@ -248,6 +248,7 @@ class EtcdStore:
         if self._stopped:
             return
         await self._keeper.close()
+        await self._connection.wait_for_replies()
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
