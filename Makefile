@@ -5,7 +5,7 @@ BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-WORKLOADS ?= registry singletons entities jobs partitioned durable register messages memory
+WORKLOADS ?= registry groups singletons entities jobs partitioned durable register messages memory
 SEEDS ?= 1..100
 SECONDS ?= 600
 # Tests start many processes. Without bytecode files, each of them would compile the library again.

@@ -271,6 +271,12 @@ class Store(Protocol):
         """
         ...
 
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
+    ) -> list[KeyValue]:
+        """Like `range`, but only the first `limit` (1 or more) keys that are greater than `after`."""
+        ...
+
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         """Linearizable read of the sessions that are alive, sorted by id."""
         ...

@@ -65,11 +65,13 @@ from .links.link import Peer
 from .links.links import LinkListener, Links
 from .node import LinkLayer, ProcessNode, Subscription
 from .processes.calls import Caller, Request
+from .processes.cell import Cell
 from .processes.config import MailboxLimit, MailboxPolicy, ProcessConfig
+from .processes.kernel import Kernel, node_itself
 from .processes.process import Process
 from .processes.proxy import start_proxy
 from .processes.status import ProcessInfo, ServerStatus
-from .processes.tasks.multicall import NodeResults
+from .processes.tasks.multicall import NodeResults, Results, call_all
 from .processes.tasks.task import Task
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import (
@@ -145,6 +147,7 @@ __all__ = [
     "CalleeExited",
     "Caller",
     "CallerError",
+    "Cell",
     "Channel",
     "ChildCounts",
     "ChildExists",
@@ -185,6 +188,7 @@ __all__ = [
     "HandlerGone",
     "HandlerRef",
     "HandshakeFailed",
+    "Kernel",
     "Kubernetes",
     "Lane",
     "LaneStats",
@@ -237,6 +241,7 @@ __all__ = [
     "Reply",
     "Request",
     "ResultLost",
+    "Results",
     "Runtime",
     "Server",
     "ServerStatus",
@@ -258,6 +263,7 @@ __all__ = [
     "TraceEvent",
     "VersionMismatch",
     "WhenFull",
+    "call_all",
     "call_method",
     "canonical",
     "child",
@@ -269,6 +275,7 @@ __all__ = [
     "fair_share",
     "make_temporary_dir",
     "method_name",
+    "node_itself",
     "pack",
     "parse_seed",
     "raises",

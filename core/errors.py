@@ -50,6 +50,9 @@ class QuorateError(Exception):
     outage: ClassVar[bool] = False
     """Whether the cluster had no majority for a while. Supervisors do not count restarts caused by such an error."""
 
+    orderly: ClassVar[bool] = False
+    """Whether a process that exits with this error has not failed. It is restarted only if it is permanent, and that does not count."""
+
 
 class ConfigError(QuorateError):
     """An argument, a file or a setting is wrong: correct it and start again."""

@@ -13,7 +13,7 @@ directory is released last.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
@@ -37,6 +37,7 @@ from quorate.core import (
     ConfigError,
     Discovery,
     Disk,
+    GenServer,
     Lane,
     LinkConfig,
     Links,
@@ -60,7 +61,10 @@ from quorate.core.runtime.real_disk import RealDisk
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import (
     DrainReport,
+    Groups,
     Name,
+    NameRef,
+    Namespace,
     Registry,
     Singleton,
     Singletons,
@@ -85,7 +89,7 @@ from .cluster_store import (
 )
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
 from .operations import Operations
-from .outage import Outage, credentials_refused, until_available, what_is_missing
+from .outage import Health, Outage, credentials_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
@@ -94,20 +98,8 @@ from .watchdog.keeper import WatchdogKeeper, require_watchable
 log = logging.getLogger("quorate.node")
 
 S = TypeVar("S", bound=Singleton[Any])
+G = TypeVar("G", bound=GenServer)
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class Health:
-    """The health of a node. If it is not `live`, it cannot recover: restart its process.
-
-    It is `ready` while names and singletons are available on it, whichever node leads. Otherwise, `why` says what is
-    missing. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
-    """
-
-    live: bool
-    ready: bool
-    why: str = ""
 
 
 class Node(ProcessNode):
@@ -283,8 +275,21 @@ class Node(ProcessNode):
 
     @property
     def registry(self) -> Registry:
-        """The names of the cluster: `register`, `unregister`, `whereis`, `peek`, `names`."""
+        """The names of the cluster: `register`, `unregister`, `whereis`, `watch` and more."""
         return self._part(self._registry)
+
+    @property
+    def groups(self) -> Groups:
+        """The groups of the cluster: `join`, `leave`, `members`, `publish`, `subscribe` and more."""
+        return self.registry.groups
+
+    def named(self, name: Name[G] | str) -> NameRef[G]:
+        """Return a reference that follows the owner of a registered name. See `Registry.named`."""
+        return self.registry.named(name)
+
+    def namespace(self, name: str) -> Namespace:
+        """The names, groups and singletons of one application, which other namespaces do not see."""
+        return Namespace(name, self.registry, self.singletons)
 
     @property
     def singletons(self) -> Singletons:
@@ -493,7 +498,7 @@ class Node(ProcessNode):
         # The links log their problems themselves.
         why = partial(self._why_not_ready, briefly=True)
         self._outage = Outage(self.name, runtime.clock, self._store.session, why)
-        self._registry = Registry(self, self._store)
+        self._registry = Registry(self, self._store, listed=self.listed and not self._hidden)
         if self._on_voters:
             database = self._database_on(self._data_dir.disk) if self._data_dir is not None else None
             self._states = VoterStates(replicas_of(self, self._store), database)

@@ -1,4 +1,4 @@
-"""Global names for processes, and singletons that the cluster keeps running on one node at a time."""
+"""Global names and groups for processes, and singletons that the cluster keeps running on one node at a time."""
 
 from .entities.durable import Durable
 from .entities.only_one import only_one
@@ -8,20 +8,31 @@ from .entities.stored_state import StoredState, Table
 from .entities.versions import Versioned
 from .errors import (
     ClaimLost,
+    ConflictLost,
     DoesNotStart,
     NameTaken,
     NotASingleton,
     NotLocal,
+    OwnerExited,
+    OwnerTimeout,
+    OwnerUnreachable,
     RegistryError,
     SingletonConflict,
     SingletonError,
     StaleFence,
     StateUnavailable,
 )
+from .groups.changes import Change, Changes
+from .groups.delivery import Missed
+from .groups.groups import GroupMember, Groups
+from .groups.topic import Subscriber, Topic
 from .names.claim import Claim, ClaimRegained
 from .names.listing import Listed, names_page
+from .names.lookups import Page
+from .names.name_ref import NameRef
 from .names.registration import Entry, Name
-from .names.registry import Registry
+from .names.registry import Registered, Registry
+from .namespace import Namespace
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
@@ -33,22 +44,35 @@ from .states.port import Fence, StateStore
 
 __all__ = [
     "MEMBERS",
+    "Change",
+    "Changes",
     "Claim",
     "ClaimLost",
     "ClaimRegained",
+    "ConflictLost",
     "DoesNotStart",
     "DrainReport",
     "Durable",
     "Entry",
     "Fence",
+    "GroupMember",
+    "Groups",
     "HostConfig",
     "Labels",
     "Listed",
+    "Missed",
     "Name",
+    "NameRef",
     "NameTaken",
+    "Namespace",
     "NotASingleton",
     "NotLocal",
+    "OwnerExited",
+    "OwnerTimeout",
+    "OwnerUnreachable",
+    "Page",
     "Parked",
+    "Registered",
     "Registry",
     "RegistryError",
     "Singleton",
@@ -60,7 +84,9 @@ __all__ = [
     "StateStore",
     "StateUnavailable",
     "StoredState",
+    "Subscriber",
     "Table",
+    "Topic",
     "Versioned",
     "Where",
     "cron",

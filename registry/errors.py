@@ -4,6 +4,7 @@ QuorateError
 └── RegistryError
     ├── NameTaken           a process owns the name: use that process, or retry after it has exited
     ├── ClaimLost           the process no longer owns the name (or the singleton): stop acting as its owner
+    │   └── ConflictLost    two processes had an available name, and the other one keeps it
     ├── NotLocal            a node registers only its own processes: register it on the process's own node
     └── SingletonError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
@@ -11,9 +12,13 @@ QuorateError
         ├── StateUnavailable    the state store does not reply, or does not have the state: see the message
         ├── StaleFence      the state store has a later owner; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
+
+A call through `Node.named` whose outcome is unknown raises `OwnerTimeout`, `OwnerUnreachable` or `OwnerExited`. Each is an
+`OutcomeUnknown`, and also the error that any other `Ref` raises in that case.
 """
 
-from quorate.core import CallError, NoProcess, Pid, QuorateError
+from quorate.consensus import OutcomeUnknown
+from quorate.core import CalleeExited, CallError, CallTimeout, NodeDown, NoProcess, Pid, QuorateError
 
 
 class RegistryError(QuorateError):
@@ -24,7 +29,8 @@ class NameTaken(RegistryError):
     """`owner` has had the name since `fence`. Use that process, or monitor it and retry after it has exited."""
 
     def __init__(self, name: object, owner: Pid, fence: int) -> None:
-        super().__init__(f"the name {name!r} is already registered to {owner} (fence {fence})")
+        since = f" (fence {fence})" if fence else ""
+        super().__init__(f"the name {name!r} is already registered to {owner}{since}")
         self.name = name
         self.owner = owner
         self.fence = fence
@@ -42,7 +48,8 @@ class ClaimLost(RegistryError):
 
     def __init__(self, name: object, fence: int, owner: Pid | None = None) -> None:
         since = f"{owner} owns the name now" if owner is not None else "stop acting as its owner"
-        super().__init__(f"the claim to {name!r} with fence {fence} is lost: {since}")
+        fenced = f" with fence {fence}" if fence else ""
+        super().__init__(f"the claim to {name!r}{fenced} is lost: {since}")
         self.name = name
         self.fence = fence
         self.owner = owner
@@ -52,6 +59,33 @@ class ClaimLost(RegistryError):
 
     def __hash__(self) -> int:
         return hash((ClaimLost, self.fence))
+
+
+class ConflictLost(ClaimLost):
+    """Two processes had the available name `name`, and `owner` keeps it.
+
+    As an exit reason it is no failure: a transient child is not restarted, and the restart of a permanent one does not count.
+    """
+
+    orderly = True
+
+
+class OwnerTimeout(OutcomeUnknown, CallTimeout):
+    """The owner of a name has not replied in time. It may still carry out the call."""
+
+    outage = False
+
+
+class OwnerUnreachable(OutcomeUnknown, NodeDown):
+    """The link to the owner of a name was lost during a call. It may have carried out the call."""
+
+    outage = False
+
+
+class OwnerExited(OutcomeUnknown, CalleeExited):
+    """The owner of a name exited with `reason` while it handled a call."""
+
+    outage = False
 
 
 class NotLocal(RegistryError):

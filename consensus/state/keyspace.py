@@ -9,7 +9,7 @@ step. The owner then removes them one by one, and calls `unhide` when none is le
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
+from itertools import chain, islice, takewhile
 from types import MappingProxyType
 
 from quorate.consensus.store import KeyValue
@@ -65,6 +65,12 @@ class SortedKeys:
         for run in self._runs[first:last]:
             keys += run[bisect_left(run, prefix) : len(run) if end is None else bisect_left(run, end)]
         return keys
+
+    def after(self, key: bytes) -> Iterator[bytes]:
+        """The keys that are greater than `key`. No key may be added or removed during the iteration."""
+        first = bisect_right(self._bounds, key) - 1
+        run = self._runs[first]
+        return chain(run[bisect_right(run, key) :], chain.from_iterable(self._runs[first + 1 :]))
 
     def copy(self) -> "SortedKeys":
         twin = SortedKeys()
@@ -138,6 +144,16 @@ class KeySpace:
         items, hidden = self._items, self._hidden
         found = [items[key] for key in self._order.range(prefix)]
         return found if not hidden else [item for item in found if item.session not in hidden]
+
+    def page(self, prefix: bytes, after: bytes, limit: int) -> list[KeyValue]:
+        """The first `limit` keys of `range(prefix)` that are greater than `after`."""
+        first = [prefix] if after < prefix and prefix in self._items else []
+        keys = takewhile(
+            lambda key: key.startswith(prefix), chain(first, self._order.after(max(prefix, after)))
+        )
+        return list(
+            islice((item for key in keys if (item := self._items[key]).session not in self._hidden), limit)
+        )
 
     def copy(self) -> "KeySpace":
         """An independent copy with the same items. It copies only pointers: some milliseconds for a million keys."""

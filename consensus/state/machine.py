@@ -169,6 +169,10 @@ class StoreMachine:
         """All keys with a prefix, sorted by key."""
         return self._keys.range(prefix)
 
+    def page(self, prefix: bytes, after: bytes, limit: int) -> list[KeyValue]:
+        """See `KeySpace.page`."""
+        return self._keys.page(prefix, after, limit)
+
     def keys(self) -> Mapping[bytes, KeyValue]:
         """All keys, read-only, in arbitrary order (for `watches.difference`). The view is live, unless `sweeping`."""
         return self._keys.view()

@@ -170,8 +170,9 @@ class SupervisorMachine(Generic[P]):
         row.pid = None
         restart = row.rule.restart
         if restart == "permanent" or (restart == "transient" and not is_orderly(reason)):
-            outage = isinstance(reason, QuorateError) and reason.outage
-            return self._restart(row, now, counts=not outage or now < row.started_at + SETTLED_S)
+            settled = now >= row.started_at + SETTLED_S
+            excused = isinstance(reason, QuorateError) and (reason.orderly or (reason.outage and settled))
+            return self._restart(row, now, counts=not excused)
         return self._left(row, now)
 
     def retry(self, key: Key, now: float) -> RestartDecision | None:
@@ -350,7 +351,9 @@ class SupervisorMachine(Generic[P]):
 
 
 def is_orderly(reason: object) -> bool:
-    """Whether a transient child has exited normally: "normal", "shutdown" or ("shutdown", ...)."""
+    """Whether a transient child has exited normally: "normal", "shutdown", ("shutdown", ...) or an `orderly` error."""
+    if isinstance(reason, QuorateError):
+        return reason.orderly
     if isinstance(reason, tuple | list) and len(reason) == 2:
         reason = reason[0]
         return is_reason(reason, SHUTDOWN)

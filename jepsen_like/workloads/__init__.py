@@ -20,6 +20,7 @@ from .base import (
 from .crowd import CrowdWorkload
 from .durable import DurableWorkload
 from .entities import EntitiesWorkload
+from .groups import GroupsWorkload
 from .jobs import JobsWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
@@ -32,6 +33,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     workload.name: workload
     for workload in (
         RegistryWorkload,
+        GroupsWorkload,
         SingletonsWorkload,
         EntitiesWorkload,
         JobsWorkload,
@@ -67,6 +69,7 @@ __all__ = [
     "CrowdWorkload",
     "DurableWorkload",
     "EntitiesWorkload",
+    "GroupsWorkload",
     "JobsWorkload",
     "MemoryWorkload",
     "MessagesWorkload",

@@ -12,16 +12,23 @@ from quorate.consensus import Session
 from quorate.core import Pid
 from quorate.registry.errors import ClaimLost
 
+from .registration import Scope
+
 
 class Claim:
     """`name` belongs to `pid`. Pass `fence` to every external store that can refuse a lower one.
 
     The fence is the store's revision at which the name was registered. It grows from owner to owner.
+
+    A claim to an available name has no session, and its fence is 0. It is valid until this node knows of a better owner.
     """
 
-    __slots__ = ("_leaving", "_over", "_session", "_waiting", "fence", "name", "pid", "session_id")
+    __slots__ = ("_leaving", "_over", "_session", "_waiting", "fence", "key", "name", "pid", "session_id")
 
-    def __init__(self, name: object, pid: Pid, fence: int, session: Session, session_id: int) -> None:
+    def __init__(
+        self, name: object, pid: Pid, fence: int, session: Session | None, session_id: int, key: bytes = b""
+    ) -> None:
+        self.key = key
         self.name = name
         self.pid = pid
         self.fence = fence
@@ -31,9 +38,14 @@ class Claim:
         self._leaving = False
         self._waiting: list[asyncio.Future[None]] = []
 
+    @property
+    def scope(self) -> Scope:
+        return "available" if self._session is None else "strong"
+
     def valid(self) -> bool:
         """Whether the process certainly owns the name at this moment. Check this right before each act as the owner."""
-        return not self._over and not self._leaving and self._session.id == self.session_id
+        session = self._session
+        return not self._over and not self._leaving and (session is None or session.id == self.session_id)
 
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
@@ -79,7 +91,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class ClaimRegained:
-    """The message to a process that registered with `lost="regain"`: it owns `name` again, with a new claim.
+    """The message to a process that registered with `on_lost="regain"`: it owns `name` again, with a new claim.
 
     The old claim stays lost, because another process may have owned the name in between.
     """

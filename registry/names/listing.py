@@ -8,10 +8,7 @@ Each page is linearizable. A name that is added or removed between two pages may
 """
 
 import heapq
-from bisect import bisect_right
 from dataclasses import dataclass
-from itertools import islice
-from operator import attrgetter
 
 from quorate.consensus import KeyValue, Store
 from quorate.core import Codec, DecodeError, Pid
@@ -44,17 +41,13 @@ async def names_page(
     Raises `NoQuorum`.
     """
     head = encode_prefix(prefix)
-    processes = await store.range(NAMES + head, timeout_s=timeout_s)
-    # The read above has brought this node's copy up to date.
-    singletons = store.peek_range(WANTS + head).value
     rest = [
-        islice(items, bisect_right(items, kind + after, key=attrgetter("key")) if after else 0, None)
-        for kind, items in ((NAMES, processes), (WANTS, singletons))
+        await store.page(kind + head, kind + after, PAGE + 1, timeout_s=timeout_s) for kind in (NAMES, WANTS)
     ]
     found: list[Listed] = []
     size_bytes = 0
-    for item in heapq.merge(*rest, key=_name_in):
-        if len(found) == PAGE or size_bytes > PAGE_BYTES:
+    for count, item in enumerate(heapq.merge(*rest, key=_name_in)):
+        if count == PAGE or size_bytes > PAGE_BYTES:
             return found, after
         after = _name_in(item)
         size_bytes += len(after) + len(item.value)

@@ -4,46 +4,39 @@ The store is the authority over the owners of names. A node is the authority ove
 alive, and over which sessions it has given up.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Generic, Literal, TypeVar, get_args
+from typing import Generic, Literal, TypeVar
 
 from quorate.consensus import KeyValue, TxnResult
 from quorate.core import Codec, ConfigError, DecodeError, GenServer, Pid, record, split
-from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name
+from quorate.registry.errors import ClaimLost
+from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name, qualified
 
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
 T = TypeVar("T")
-Lost = Literal["exit", "notify", "regain"]
-_LOST = get_args(Lost)
+Scope = Literal["strong", "available"]
+OnLost = Literal["exit", "notify", "regain"] | Callable[[ClaimLost], object]
 
 
 @dataclass(frozen=True, slots=True)
 class Name(Generic[S_co]):
     """A typed name. For `LEDGER = Name(Ledger, "billing/ledger")`, look-ups return a `Ref[Ledger]`.
 
-    Only `key` identifies the name: two names with the same key are the same, whatever their `kind`.
+    Only `key` and `scope` identify the name, whatever its `kind`. See `Registry` for the scopes.
     """
 
     kind: type[S_co]
     key: object
-
-
-@record(frozen=True, slots=True)
-class RegistrationRequest:
-    """A requested registration: `pid` under the name `term`. `lost` says what happens if the name is lost."""
-
-    term: object
-    pid: Pid
-    metadata: object = None
-    lost: Lost = "exit"
+    scope: Scope = "strong"
 
 
 @record(frozen=True, slots=True)
 class Entry:
     """A registered name: its owner since `fence`, and the metadata (a `DecodeError` if this node cannot decode that).
 
-    `attempt` is the number of the transaction that registered it, unique on the owner's node.
+    `version` changes with the metadata. `attempt` is the number of the transaction that registered the name, unique on the
+    owner's node. An available name has no fence, session or attempt; they are 0.
     """
 
     name: object
@@ -52,18 +45,46 @@ class Entry:
     metadata: object
     session: int
     attempt: int = 0
+    version: int = 0
+    scope: Scope = "strong"
 
 
-def checked_lost(lost: Lost) -> Lost:
-    """Raises `ConfigError` if `lost` is not one of the choices."""
-    if lost not in _LOST:
-        raise ConfigError(f"lost must be 'exit', 'notify' or 'regain', not {lost!r:.100}")
-    return lost
+Resolver = Callable[[object, Entry, Entry], Entry]
 
 
-def key_of(name: object) -> bytes:
-    """The store key of a name, typed or not. Raises `EncodeError`, `TooLarge`."""
-    return NAMES + encode_name(term_of(name))
+@record(frozen=True, slots=True)
+class RegistrationRequest:
+    """A requested registration: `pid` under the name `term`. See `Registry.register` for the rest."""
+
+    term: object
+    pid: Pid
+    metadata: object = None
+    on_lost: OnLost = "exit"
+    resolve_conflict: Resolver | None = None
+    merge: Callable[[], Awaitable[object]] | None = None
+
+
+def checked_on_lost(on_lost: OnLost) -> OnLost:
+    """Raises `ConfigError` if `on_lost` is not one of the choices."""
+    if on_lost not in ("exit", "notify", "regain") and not callable(on_lost):
+        raise ConfigError(f"on_lost must be 'exit', 'notify', 'regain' or a function, not {on_lost!r:.100}")
+    return on_lost
+
+
+def scope_of(name: object, scope: Scope | None) -> Scope:
+    """The scope that a call is for: the one given, or that of a typed name. Raises `ConfigError`."""
+    if isinstance(name, Name):
+        if scope not in (None, name.scope):
+            raise ConfigError(f"{name.key!r} is a name of the scope {name.scope!r}, not {scope!r:.100}")
+        scope = name.scope
+    if scope not in (None, "strong", "available"):
+        raise ConfigError(f"scope must be 'strong' or 'available', not {scope!r:.100}")
+    return scope or "strong"
+
+
+def key_of(name: object, namespace: str = "") -> bytes:
+    """The key of a name, typed or not, in either scope. Raises `EncodeError`, `TooLarge`."""
+    return NAMES + encode_name(qualified(namespace, term_of(name)))
 
 
 def want_key_of(key: bytes) -> bytes:
@@ -91,7 +112,7 @@ def decode_entry(codec: Codec, item: KeyValue) -> Entry:
     match parts:
         case [Pid() as pid, metadata, int(attempt), *_]:
             name = decode_name(item.key[len(NAMES) :])
-            return Entry(name, pid, item.create_revision, metadata, item.session, attempt)
+            return Entry(name, pid, item.create_revision, metadata, item.session, attempt, item.mod_revision)
     raise DecodeError(f"{item.key!r} does not hold a name record")
 
 

@@ -32,6 +32,20 @@ class Turns:
     def is_taken(self, key: bytes) -> bool:
         return key in self.lines
 
+    def take_free(self, key: bytes) -> None:
+        """Take the turn of a key that is not taken, until `release`."""
+        self.lines[key] = Line()
+
+    def release(self, key: bytes) -> None:
+        """End the present turn of a key."""
+        waiting = self.lines[key].waiting
+        while waiting:
+            turn = waiting.popleft()
+            if not turn.done():
+                turn.set_result(None)
+                return
+        del self.lines[key]
+
     def take(self, key: bytes, limit_s: float | None = None) -> "Turn":
         """Raises `NoQuorum` on entering if the earlier ones take longer than `limit_s` (default 5) seconds."""
         return Turn(self, key, LIMIT_S if limit_s is None else limit_s)
@@ -60,7 +74,7 @@ class Turn:
             return line
         except BaseException as error:
             if turn.done() and not turn.cancelled():
-                self._next()
+                self._turns.release(self._key)
             turn.cancel()  # it is pending if this coroutine was closed
             if not isinstance(error, TimeoutError):
                 raise
@@ -71,13 +85,4 @@ class Turn:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._next()
-
-    def _next(self) -> None:
-        waiting = self._turns.lines[self._key].waiting
-        while waiting:
-            turn = waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
-                return
-        del self._turns.lines[self._key]
+        self._turns.release(self._key)

@@ -22,6 +22,7 @@ which keeps types apart and gives equal values equal bytes. The store's limit on
 name.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
 
 from quorate.consensus import KEY_LIMIT_BYTES
@@ -46,6 +47,8 @@ ON_VOTERS = b"sv/"
 PARTITIONS = 1024  # for each class; another number would lose all entities
 
 _TEXT, _OTHER, _PARTITION = b"s", b"v", b"p"
+SEPARATOR = "::"  # between a namespace and a name in it
+_NOT_TEXT = "\0"  # in a namespace: the rest of the name is an encoded term
 _LIMIT_BYTES = KEY_LIMIT_BYTES - 3
 _CODEC = Codec()
 
@@ -116,11 +119,29 @@ def _checked(data: bytes, limit_bytes: int) -> bytes:
     return data
 
 
-def encode_prefix(prefix: str) -> bytes:
-    """The first bytes of all encoded text names that begin with `prefix`. Empty for "", which matches names
-    of any type.
-    """
-    return _TEXT + prefix.encode() if prefix else b""
+def encode_prefix(prefix: str, namespace: str = "") -> bytes:
+    """The first bytes of all encoded text names that begin with `prefix`. The prefix "" matches names of any type."""
+    text = f"{namespace}{SEPARATOR}{prefix}" if namespace else prefix
+    return _TEXT + text.encode() if text else b""
+
+
+def qualified(namespace: str, name: object) -> object:
+    """The name by which the rest of the cluster knows a name of a namespace: "billing::ledger". Raises as `encode_name`."""
+    if not namespace:
+        return name
+    plain = isinstance(name, str) and not name.startswith(_NOT_TEXT)
+    return f"{namespace}{SEPARATOR}{name if plain else _NOT_TEXT + canonical(name).hex()}"
+
+
+def unqualified(namespace: str, name: object) -> object:
+    """The inverse of `qualified`."""
+    if not namespace or not isinstance(name, str):
+        return name
+    text = name[len(namespace + SEPARATOR) :]
+    if text.startswith(_NOT_TEXT):
+        with suppress(ValueError, DecodeError):  # a program without a namespace may register any text
+            return _CODEC.decode(bytes.fromhex(text[1:]))
+    return text
 
 
 def decode_name(data: bytes) -> object:

@@ -225,6 +225,10 @@ class Singletons:
     async def _get(self, name: Name[S], settings: dict[str, Any], timeout_s: float | None) -> Ref[S]:
         if not isinstance(name, Name):
             raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
+        if name.scope != "strong":
+            raise ConfigError(
+                f"the singleton {name.key!r} has one owner in the cluster, so its name must be strong"
+            )
         kind, key = check_singleton(name.kind, self._node.exports), encode_name(name.key)
         known = self._directory.spec(key) if self._directory.current else None
         if (

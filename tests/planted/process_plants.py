@@ -12,13 +12,14 @@ from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
-from quorate.core import Dependents, Peer, Pid, SignalLane, WhenFull
+from quorate.core import Dependents, Peer, SignalLane, WhenFull
 from quorate.core.distribution.peer_state import PeerState
 from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
-from quorate.registry import Claim, Registry
-from quorate.registry.names.registration import RegistrationRequest, key_of, term_of
+from quorate.registry import Claim
+from quorate.registry.names.registration import RegistrationRequest
+from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.singletons import handoff
 from quorate.registry.singletons.instance import Instance
@@ -34,29 +35,28 @@ LATER_S = 0.2
 
 def registration_without_quorum() -> Planted:
     """A registry that gets no answer takes a name for its own if its copy of the store shows nobody there."""
-    register = Registry.register
+    register = StrongNames.register
 
-    async def eager(self: Registry, name: Any, process: Any, **options: Any) -> Claim:
+    async def eager(
+        self: StrongNames, key: bytes, asked: RegistrationRequest, timeout_s: float | None
+    ) -> Claim:
         try:
-            return await register(self, name, process, **options)
+            return await register(self, key, asked, timeout_s)
         except (NoQuorum, OutcomeUnknown):
-            key = key_of(name)
             if self._store.peek(key).value is not None:
                 raise
-            pid = process if isinstance(process, Pid) else process.pid
-            fence = self._store.status().revision + 1
-            return self._hold(key, RegistrationRequest(term_of(name), pid), 0, fence, self._store.session.id)
+            return self._hold(key, asked, 0, self._store.status().revision + 1, self._store.session.id)
 
-    return patch.object(Registry, "register", eager)
+    return patch.object(StrongNames, "register", eager)
 
 
 def name_stays_with_the_dead() -> Planted:
     """A process dies, its claim ends, and nobody takes its name away."""
 
-    def give_up(self: Registry, key: bytes, claim: Claim) -> None:
+    def give_up(self: StrongNames, key: bytes, claim: Claim) -> None:
         self._forget(key, claim)
 
-    return patch.object(Registry, "_give_up", give_up)
+    return patch.object(StrongNames, "_give_up", give_up)
 
 
 def acts_after_its_lease() -> Planted:

@@ -29,10 +29,11 @@ from quorate.core import Dependents, Pid, Process, ProcessControl
 from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
-from quorate.registry import Claim, Registry
+from quorate.registry import Claim
 from quorate.registry.backlog import Backlog
 from quorate.registry.entities.held_process import Handed
 from quorate.registry.entities.pacer import Pacer
+from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.singletons import handoff
@@ -276,7 +277,7 @@ def a_dead_owners_name_is_removed() -> bool:
         _removals=SimpleNamespace(add=lambda key, fence, session: removed.append(key)),
     )
     claim = Claim("name", Pid("n", 1, 1), 5, cast(Session, SimpleNamespace(id=7)), 7)
-    Registry._give_up(cast(Registry, registry), b"key", claim)
+    StrongNames._give_up(cast(StrongNames, registry), b"key", claim)
     return removed == [b"key"]
 
 

@@ -1,7 +1,6 @@
 """The examples do what their docstrings say."""
 
 import asyncio
-import importlib.util
 import os
 import pathlib
 import re
@@ -12,13 +11,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import Any
 
 import pytest
 
-from quorate.core import Process, RealEntropy, RealNetwork
+from quorate.core import RealEntropy, RealNetwork
 from quorate.demo.ports import free_ports
-from quorate.jepsen_like import Simulation, simulate
 
 EXAMPLES = pathlib.Path(__file__).parents[2] / "examples"
 LEDGER = EXAMPLES / "ledger.py"
@@ -229,7 +226,8 @@ class Chat:
         self._stack.callback(terminal.close)
         terminal.sees("you are in #lobby")
         terminal.types(f"/nick {nick}")
-        assert terminal.next() == f"* you are {nick}"
+        while not terminal.next().endswith((f" is now {nick}", f"* {nick} is here")):
+            pass
         return terminal
 
 
@@ -248,23 +246,13 @@ def test_the_chat_shows_itself() -> None:
         check=False,
     )
     assert ran.returncode == 0
-    seen = [line.strip() for line in ran.stdout.splitlines()]
-    ada = [line.removeprefix("ada | ") for line in seen if line.startswith("ada | ")]
-    told = ["bob: Hello from the other node!", "* bob is gone: killed", "* #lobby is gone: joining it again"]
-    assert [line for line in ada if line in told] == told
-    assert ada[-1] == "* carl is gone: mailbox_full"
-    assert "carl | * #lobby is gone: joining it again" in seen
-    assert sum("you are in #lobby: ada carl" in line for line in seen) == 1
-    ends = [
-        re.sub(r".* (exited: .*)", r"\1", line) for line in ran.stderr.splitlines() if " exited: " in line
-    ]
-    assert ends == [
-        "exited: 'killed'; not restarted",
-        "exited: 'a bug'; restarting (1 of 3 in 5 s)",
-        "exited: 'mailbox_full'; not restarted",
-    ]
-    assert "1000 messages are waiting in its mailbox, so it is killed" in ran.stderr
-    assert len(complaints(ran.stderr)) == 4
+    seen = [line.removeprefix("ada | ") for line in ran.stdout.splitlines() if line.startswith("ada | ")]
+    assert seen[1:] == ["bob: Hello from the other node!", "* bob is gone"]
+    assert complaints(ran.stderr) == []
+
+
+def test_the_chat_is_short() -> None:
+    assert len(CHAT.read_text().splitlines()) <= 141, "half of what it took without groups"
 
 
 def test_users_of_the_chat_talk_in_rooms(chats: ExitStack) -> None:
@@ -273,31 +261,24 @@ def test_users_of_the_chat_talk_in_rooms(chats: ExitStack) -> None:
     assert ada.sees("is now bob").startswith("* guest-a")
     ada.types("  Good day,  Bob  ")
     assert bob.next() == "ada:   Good day,  Bob"
-    ada.types("/nick bob")
-    assert ada.next() == "* there is a bob in #lobby already: take another /nick"
     ada.types("/nick ann")
-    assert (ada.next(), bob.next()) == ("* you are ann", "* ada is now ann")
+    assert (ada.next(), bob.next()) == ("* ada is now ann", "* ada is now ann")
     ada.types("/join tea")
-    assert (ada.next(), bob.next()) == ("* you are in #tea: ann", "* ann is gone: left")
+    assert (ada.next(), ada.next(), bob.next()) == ("* you are in #tea", "* ann is here", "* ann is gone")
     ada.types("is anybody here?")
     bob.types("/rooms")
     assert bob.next() == "* open: #lobby #tea"
     bob.types("/join #tea")
-    assert (bob.next(), ada.next()) == ("* you are in #tea: ann bob", "* bob is here")
-    bob.types("/leave")
-    assert ada.next() == "* bob is gone: left"
-    bob.types("does anybody hear me?")
-    assert bob.next().startswith("* /join ROOM, ")
+    assert (bob.next(), ada.next()) == ("* you are in #tea", "* bob is here")
     ada.types("/who")
-    assert ada.next() == "* here: ann"
+    assert ada.next() == "* here: ann bob"
     ada.types("/dance")
     assert ada.next().startswith("* /join ROOM, ")
-    bob.types("/join tea")
-    assert ada.next() == "* bob is here"
     ada.types("/quit")
+    assert bob.sees("gone") == "* ann is gone"
     assert ada.is_at_its_end()
-    assert bob.sees("ann") == "* you are in #tea: ann bob"
-    assert bob.next() == "* ann is gone: left"
+    bob.types("/rooms")
+    assert bob.next() == "* open: #tea"
 
 
 @pytest.mark.parametrize("end", ["closed", "broken off", "crashed"])
@@ -310,15 +291,11 @@ def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(
     match end:
         case "closed":
             ada.socket.shutdown(socket.SHUT_WR)
-            assert bob.next() == "* ada is gone: left"
-            ada.sees("is now carl")
-            assert ada.is_at_its_end()
         case "broken off":
             ada.break_off()
-            assert bob.next() == "* ada is gone: connection closed"
         case _:
             ada.types("x" * 70_000)  # longer than a line may be
-            assert bob.next() == "* ada is gone: crashed"
+    assert bob.next() == "* ada is gone"
     bob.types("and we go on")
     assert carl.sees("bob: ") == "bob: and we go on"
 
@@ -329,21 +306,15 @@ def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_di
     ada = node_a.user("ada")
     ada.types("/join tea")
     ada.sees("you are in #tea")
-    bob = Terminal(node_b.door)
-    chats.callback(bob.close)
-    assert bob.next().startswith("* /join ROOM, ")
-    bob.next()
+    bob = node_b.user("bob")
     bob.types("/join tea")
-    while not bob.next().startswith("* you are in #tea"):  # the nodes were not linked yet
-        bob.types("/join tea")
-    ada.sees("is here")
+    ada.sees("bob is here")
     ada.types("Hello")
     assert bob.sees("ada: ") == "ada: Hello"
     node_a.program.kill()
-    assert bob.sees("#tea") == "* #tea is gone: joining it again"
-    assert "a@127.0.0.1" in bob.next()
-    bob.types("/nick robert")
-    assert bob.next() == "* you are robert"
+    assert bob.sees("gone") == "* ada is gone"
+    bob.types("/who")
+    assert bob.next() == "* here: bob"
 
 
 @pytest.mark.usefixtures("children_take_sigint")
@@ -371,28 +342,3 @@ def test_the_chat_says_which_port_is_in_use_and_what_to_do() -> None:
         assert str(taken) in ran.stderr
         assert ran.stderr.endswith(f"Other ports may be free: python chat.py a {base + 1000}\n")
         assert "Traceback" not in ran.stderr
-
-
-def test_a_room_of_the_chat_ends_when_nobody_was_there_for_a_minute() -> None:
-    spec = importlib.util.spec_from_file_location("chat_example", CHAT)
-    assert spec is not None and spec.loader is not None
-    chat: Any = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(chat)
-
-    async def idle(self: Process) -> None:
-        await self.receive(match=lambda message: message == "go")
-
-    async def main() -> None:
-        async with Simulation(seed=1, nodes=1) as sim:
-            node = sim.node("n1")
-            room, user = await node.start(chat.Room, "#tea"), node.spawn(idle)
-            await room.call(chat.Room.enter, user, "ada")
-            await sim.run_for(10 * chat.EMPTY_S)
-            assert await room.call(chat.Room.who) == "ada"
-            node.send(user, "go")
-            await sim.run_for(0.9 * chat.EMPTY_S)
-            assert node.process_info(room.pid) is not None
-            await sim.run_for(1.2 * chat.EMPTY_S)
-            assert node.process_info(room.pid) is None
-
-    simulate(main)

@@ -112,6 +112,15 @@ def test_the_examples_of_processes_print_what_their_page_says(tmp_path: pathlib.
     assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", "It prints", section), "", 0)
 
 
+def test_the_example_of_names_and_groups_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:
+    page, program = (ROOT / "docs" / "registry.md").read_text(), tmp_path / "program.py"
+    program.write_text(block("python", RUN_AS_PRINTED, page))
+    ran = subprocess.run(
+        [sys.executable, "-W", "error", str(program)], capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", RUN_AS_PRINTED, page), "", 0)
+
+
 def test_every_command_of_the_readme_and_the_manual_exists(tmp_path: pathlib.Path) -> None:
     from quorate.cli.app import app
 
@@ -129,6 +138,7 @@ def test_every_file_that_the_documents_name_exists() -> None:
         "docs/command.md",
         "docs/processes.md",
         "docs/production.md",
+        "docs/registry.md",
         "docs/simulation.md",
         "docs/web.md",
         "CHANGELOG.md",

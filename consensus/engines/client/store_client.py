@@ -196,6 +196,12 @@ class StoreClient(ABC):
         await self._barrier(timeout_s)
         return KeyRange(self._machine.range(prefix), self._machine.revision)
 
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
+    ) -> list[KeyValue]:
+        await self._barrier(timeout_s)
+        return self._machine.page(prefix, after, limit)
+
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         await self._barrier(timeout_s)
         return self._machine.sessions()

@@ -26,6 +26,7 @@ from quorate.consensus.errors import (
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
 from quorate.consensus.state.commands import Request, Txn
+from quorate.consensus.state.keyspace import successor
 from quorate.consensus.state.machine import Outcome
 from quorate.consensus.store import (
     NO_SESSION,
@@ -169,6 +170,22 @@ class EtcdStore:
         deadline = self._deadline(timeout_s)
         async with self._turn(deadline):
             return await self._mirror.range(KEYS + prefix, deadline)
+
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
+    ) -> list[KeyValue]:
+        self._check_running()
+        first, end = (
+            self._prefix + KEYS + max(prefix, after + b"\0" * bool(after)),
+            self._prefix + KEYS + prefix,
+        )
+        request = rpc.RangeRequest(key=first, range_end=successor(end), limit=limit)
+        deadline = self._deadline(timeout_s)
+        async with self._turn(deadline):
+            found = await self._connection.read(
+                lambda channel: rpc.KVStub(channel).Range, request, deadline, large=True
+            )
+        return [self._mirror.read(raw)[1] for raw in found.kvs]
 
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         self._check_running()

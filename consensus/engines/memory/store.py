@@ -180,6 +180,12 @@ class MemoryStore:
         await self._confirm(timeout_s)
         return KeyRange(self._view.range(prefix), self._view_revision)
 
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
+    ) -> list[KeyValue]:
+        await self._confirm(timeout_s)
+        return self._view.page(prefix, after, limit)
+
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         return await self._confirm(timeout_s)
 

@@ -1,4 +1,4 @@
-"""One call on many nodes, with one deadline (like Erlang's `erpc:multicall`): see `Tasks.multicall`."""
+"""One call on many nodes or processes, with one deadline (like Erlang's `erpc:multicall`): see `Tasks.multicall`."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -8,73 +8,86 @@ from typing import Any, Generic, TypeVar
 
 from quorate.core.errors import (
     Busy,
+    CallCycle,
+    CallError,
     CallTimeout,
-    EncodeError,
+    NoProcess,
     NotCallable,
     NotConnected,
     RemoteError,
     ResultLost,
-    TooLarge,
 )
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import timeout
 
+K = TypeVar("K")
 R = TypeVar("R")
+Some = TypeVar("Some", bound="Results[Any, Any]")
 
-_CERTAIN = (RemoteError, ResultLost, NotConnected, NotCallable, Busy, EncodeError, TooLarge)
+_CERTAIN = (RemoteError, ResultLost, NoProcess, NotConnected, NotCallable, CallCycle, Busy)
 
 
 @dataclass(frozen=True)
-class NodeResults(Generic[R]):
-    """The results of a multicall. Each node is in exactly one of these, in the order in which the nodes were given.
+class Results(Generic[K, R]):
+    """The results of one call to many nodes or processes. Each is in exactly one of these, in the order of the calls.
 
     * `values`: what the function returned.
-    * `failed`: the function raised (`RemoteError`), its result could not be sent (`ResultLost`), or it was not started
-      (`NotConnected`, `NotCallable`, `Busy`, `EncodeError`, `TooLarge`).
+    * `failed`: the function raised (`RemoteError`, or its error for the caller), its result could not be sent (`ResultLost`), or it was not started
+      (`NoProcess`, `NotConnected`, `NotCallable`, `CallCycle`, `Busy`, `EncodeError`, `TooLarge`).
     * `unknown`: the function may have done nothing, a part or all of its work (`CallTimeout`, `NodeDown`, `CalleeExited`).
     """
 
-    values: dict[str, R] = field(default_factory=dict)
-    failed: dict[str, Exception] = field(default_factory=dict)
-    unknown: dict[str, Exception] = field(default_factory=dict)
+    values: dict[K, R] = field(default_factory=dict)
+    failed: dict[K, Exception] = field(default_factory=dict)
+    unknown: dict[K, Exception] = field(default_factory=dict)
+
+
+class NodeResults(Results[str, R]):
+    """The `Results` of a multicall, by node."""
 
 
 async def call_all(
-    clock: Clock, nodes: Sequence[str], call: Callable[[str], Coroutine[Any, Any, R]], timeout_s: float | None
-) -> NodeResults[R]:
-    """Run `call(node)` for all nodes concurrently. Calls that are left at the end are cancelled."""
-    ended = NodeResults[R]()
+    results: Some,
+    clock: Clock,
+    targets: Sequence[K],
+    call: Callable[[K], Coroutine[Any, Any, Any]],
+    timeout_s: float | None,
+    *,
+    at_once: int = 1,
+) -> Some:
+    """Run `call(target)` for all targets concurrently, and fill the empty `results`. Calls that are left at the end are cancelled.
 
-    async def record(node: str) -> None:
+    In each turn of the loop, `at_once` calls begin, because each encodes its arguments.
+    """
+    ended = Results[K, Any]()
+
+    async def record(target: K) -> None:
         try:
-            ended.values[node] = await call(node)
-        except Exception as error:  # noqa: BLE001 -- it is this node's result
-            (ended.failed if isinstance(error, _CERTAIN) else ended.unknown)[node] = error
+            ended.values[target] = await call(target)
+        except Exception as error:  # noqa: BLE001 -- it is this target's result
+            certain = isinstance(error, _CERTAIN) or not isinstance(error, CallError)
+            (ended.failed if certain else ended.unknown)[target] = error
 
     calls: list[asyncio.Task[None]] = []
     try:
         with suppress(TimeoutError):
             async with timeout(clock, timeout_s):
-                for node in nodes:
-                    calls.append(asyncio.create_task(record(node)))
-                    await asyncio.sleep(0)  # the arguments are encoded for one node in each turn of the loop
+                for target in targets:
+                    calls.append(asyncio.create_task(record(target)))
+                    if len(calls) % at_once == 0:
+                        await asyncio.sleep(0)
                 if calls:
                     await asyncio.wait(calls)
     finally:
         for one in calls:
             one.cancel()
-    return _in_order(ended, nodes, timeout_s)
-
-
-def _in_order(ended: NodeResults[R], nodes: Sequence[str], timeout_s: float | None) -> NodeResults[R]:
-    results = NodeResults[R]()
-    for node in nodes:
-        if node in ended.values:
-            results.values[node] = ended.values[node]
-        elif node in ended.failed:
-            results.failed[node] = ended.failed[node]
+    for target in targets:
+        if target in ended.values:
+            results.values[target] = ended.values[target]
+        elif target in ended.failed:
+            results.failed[target] = ended.failed[target]
         else:
-            results.unknown[node] = ended.unknown.get(node) or CallTimeout(
-                f"no result from {node} within {timeout_s:g} s, so the outcome is unknown; its task is told to stop"
+            results.unknown[target] = ended.unknown.get(target) or CallTimeout(
+                f"no result from {target} within {timeout_s:g} s, so the outcome is unknown"
             )
     return results

@@ -68,6 +68,7 @@ class Code(IntEnum):
     ZONE = 30
     LOCAL_DATETIME = 31  # in a `ZoneInfo`, or with `fold`
     REGISTERED = 32
+    NAME_REF = 33
 
 
 def checked(body: Any, *kinds: type) -> list[Any]:

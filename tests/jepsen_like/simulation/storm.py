@@ -63,7 +63,7 @@ async def act(node: Node, draw: Any, owners: list[Ref[Owner]]) -> None:
             node.exit(owners[number].pid, "shutdown")  # its names are released
             owners[number] = await node.start(Owner)
         case 1 | 2:
-            await node.registry.register(name, draw.choice(owners).pid, lost="notify", timeout_s=2.0)
+            await node.registry.register(name, draw.choice(owners).pid, on_lost="notify", timeout_s=2.0)
         case 3:
             await node.registry.unregister(name, timeout_s=2.0)
         case 4:

@@ -486,7 +486,7 @@ def test_a_slow_disk_slows_its_node_and_counts_so() -> None:
             return sim.now - start
 
     async def register(sim: Simulation, name: str, pid: object) -> None:
-        await sim.node(name).registry.register("clerk", pid)  # type: ignore[call-overload]
+        await sim.node(name).registry.register("clerk", pid)  # type: ignore[arg-type]
 
     assert 0.05 <= simulate(main) < 1.0
 

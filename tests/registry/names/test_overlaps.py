@@ -101,7 +101,7 @@ def test_a_registration_after_an_interrupted_removal_is_not_taken_away(
         async with Names() as names:
             got: list[object] = []
             pid = listener(names.nodes["c"], got)
-            await names["c"].register("x", pid, lost="regain")
+            await names["c"].register("x", pid, on_lost="regain")
             await lose_session(names, "c")
             delayed(names, "c", before_s, after_s)
             names.heal("c")
@@ -110,7 +110,7 @@ def test_a_registration_after_an_interrupted_removal_is_not_taken_away(
             await names.clock.pass_time(0.3)
             with pytest.raises(NoQuorum, match="has not ended; nothing was changed"):
                 await leaving
-            again = asyncio.ensure_future(names["c"].register("x", pid, lost="regain"))
+            again = asyncio.ensure_future(names["c"].register("x", pid, on_lost="regain"))
             await names.clock.pass_time(5.0)
             assert (await again).valid() and [type(one) for one in got] == [ClaimLost, ClaimRegained]
 
@@ -120,7 +120,7 @@ def test_a_registration_after_an_interrupted_removal_is_not_taken_away(
 def test_a_name_that_is_given_up_while_it_is_regained_is_free_when_the_call_returns() -> None:
     async def main() -> None:
         async with Names() as names:
-            await names["c"].register("x", names.sleeper("c"), lost="regain")
+            await names["c"].register("x", names.sleeper("c"), on_lost="regain")
             await lose_session(names, "c")
             delayed(names, "c", before_s=1.0)
             names.heal("c")
@@ -135,7 +135,7 @@ def test_a_name_that_is_given_up_while_it_is_regained_is_free_when_the_call_retu
 def test_a_name_that_was_given_up_does_not_come_back_with_a_late_registration() -> None:
     async def main() -> None:
         async with Names() as names:
-            await names["c"].register("x", names.sleeper("c"), lost="regain")
+            await names["c"].register("x", names.sleeper("c"), on_lost="regain")
             await lose_session(names, "c")
             store = names.stores["c"]
             txn, arrived = store.txn, []
@@ -166,7 +166,7 @@ def test_a_process_is_told_once_of_a_loss_however_many_calls_could_not_give_the_
         async with Names() as names:
             got: list[object] = []
             pid = listener(names.nodes["c"], got)
-            await names["c"].register("x", pid, lost=lost)
+            await names["c"].register("x", pid, on_lost=lost)
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s / 2)
             leaving = [
@@ -203,7 +203,7 @@ def test_a_name_whose_metadata_this_node_cannot_decode_has_an_owner_all_the_same
         async with Apart() as names:
             pid = listener(names.nodes["c"], [])
             down = asyncio.ensure_future(names.nodes["c"].down(pid))
-            await names["c"].register("x", pid, lost="regain")
+            await names["c"].register("x", pid, on_lost="regain")
             await lose_session(names, "c")
             await names.clock.pass_time(1.0)
             new = await names["a"].register("x", names.sleeper("a"), metadata=Zone("eu"))
@@ -228,7 +228,7 @@ def test_listing_names_while_they_go_leaves_nothing_behind() -> None:
             await asyncio.gather(*(names["a"].unregister(number) for number in range(count)))
             await listing
             await turns(50)
-            assert not names["b"]._cache
+            assert not names["b"]._strong._cache
 
     run(main())
 
@@ -348,9 +348,9 @@ def test_a_claim_that_is_lost_while_its_metadata_is_replaced_is_not_returned(err
     async def main() -> None:
         async with Names() as names:
             pid = listener(names.nodes["c"], [])
-            await names["c"].register("x", pid, lost="notify")
+            await names["c"].register("x", pid, on_lost="notify")
             delayed(names, "c", after_s=3 * TIMING.session_ttl_s)
-            again = asyncio.ensure_future(names["c"].register("x", pid, metadata=2, lost="notify"))
+            again = asyncio.ensure_future(names["c"].register("x", pid, metadata=2, on_lost="notify"))
             await turns()
             if error is NotLocal:
                 names.nodes["c"].exit(pid, "kill")

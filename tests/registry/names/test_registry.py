@@ -10,6 +10,7 @@ from quorate.consensus.state.commands import CloseSession
 from quorate.core import ConfigError, ExitSignal, GenServer, Pid, Process, ProcessNode
 from quorate.registry import Claim, ClaimLost, ClaimRegained, Name, NameTaken, NotLocal, Registry
 from quorate.registry.names.removals import Removals
+from quorate.registry.names.strong import StrongNames
 from tests.registry.support import TIMING, Cluster
 from tests.support import run, turns
 
@@ -380,7 +381,7 @@ def test_the_process_is_told_of_the_loss_as_it_asked(lost: Any) -> None:
                 await self.receive()
 
             pid = names.nodes["c"].spawn(owner)
-            claim = await names["c"].register("x", pid, lost=lost)
+            claim = await names["c"].register("x", pid, on_lost=lost)
             names.cut_off("c")
             gone = asyncio.ensure_future(names.nodes["c"].down(pid))
             await names.clock.pass_time(TIMING.session_ttl_s)
@@ -397,7 +398,7 @@ def test_the_process_is_told_of_the_loss_as_it_asked(lost: Any) -> None:
 def test_a_node_can_register_its_old_names_again_in_its_new_session() -> None:
     async def main() -> None:
         async with Names() as names:
-            old = await names["c"].register("x", names.sleeper("c"), lost="notify")
+            old = await names["c"].register("x", names.sleeper("c"), on_lost="notify")
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s * 0.95)
             assert not old.valid()
@@ -482,7 +483,7 @@ def test_a_process_can_have_its_name_again_when_its_node_is_back() -> None:
                     got.append((await self.receive(), claim.valid()))
 
             pid = names.nodes["c"].spawn(owner)
-            claim = await names["c"].register("x", pid, metadata="m", lost="regain")
+            claim = await names["c"].register("x", pid, metadata="m", on_lost="regain")
             first = claim.fence
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s)
@@ -508,7 +509,7 @@ def test_a_process_whose_name_has_a_new_owner_when_its_node_is_back_is_told_who(
 
             pid = names.nodes["c"].spawn(deaf)
             told = asyncio.ensure_future(names.nodes["c"].down(pid))
-            await names["c"].register("x", pid, lost="regain")
+            await names["c"].register("x", pid, on_lost="regain")
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s + 1.0)
             assert not told.done()
@@ -526,13 +527,13 @@ def test_a_process_whose_name_another_process_of_its_node_has_had_since_exits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Both lose the name with the session of their node, one after the other, and both want it back."""
-    regain, go_on = Registry._regain, asyncio.Event()
+    regain, go_on = StrongNames._regain, asyncio.Event()
 
-    async def late(self: Registry, key: bytes, held: Any) -> None:
+    async def late(self: StrongNames, key: bytes, held: Any) -> None:
         await go_on.wait()
         await regain(self, key, held)
 
-    monkeypatch.setattr(Registry, "_regain", late)
+    monkeypatch.setattr(StrongNames, "_regain", late)
 
     async def deaf(self: Process) -> None:
         await asyncio.get_running_loop().create_future()
@@ -547,9 +548,9 @@ def test_a_process_whose_name_another_process_of_its_node_has_had_since_exits(
         async with Names() as names:
             first, second = names.nodes["c"].spawn(deaf), names.nodes["c"].spawn(deaf)
             down = asyncio.ensure_future(names.nodes["c"].down(first))
-            await names["c"].register("x", first, lost="regain")
+            await names["c"].register("x", first, on_lost="regain")
             await lose_session(names)
-            await names["c"].register("x", second, lost="regain")
+            await names["c"].register("x", second, on_lost="regain")
             await lose_session(names)
             go_on.set()
             await names.clock.pass_time(2.0)
@@ -564,8 +565,10 @@ def test_what_should_happen_to_a_process_that_loses_its_name_must_be_known() -> 
     async def main() -> None:
         async with Names() as names:
             wrong: Any = "Exit"
-            with pytest.raises(ConfigError, match="lost must be 'exit', 'notify' or 'regain', not 'Exit'"):
-                await names["a"].register("x", names.sleeper("a"), lost=wrong)
+            with pytest.raises(
+                ConfigError, match="on_lost must be 'exit', 'notify', 'regain' or a function, not 'Exit'"
+            ):
+                await names["a"].register("x", names.sleeper("a"), on_lost=wrong)
             assert await names["a"].whereis("x") is None
 
     run(main())
@@ -574,7 +577,7 @@ def test_what_should_happen_to_a_process_that_loses_its_name_must_be_known() -> 
 def test_a_name_that_is_given_up_while_it_is_lost_is_not_registered_again() -> None:
     async def main() -> None:
         async with Names() as names:
-            claim = await names["c"].register("x", names.sleeper("c"), lost="regain")
+            claim = await names["c"].register("x", names.sleeper("c"), on_lost="regain")
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s)
             assert not await names["c"].unregister(claim)
@@ -631,7 +634,7 @@ def test_the_log_says_how_many_names_and_processes_a_lost_session_costs(
             first, second, third = (names.sleeper("c") for _ in range(3))
             for name, pid in (("x", first), ("y", first), ("z", second)):
                 await names["c"].register(name, pid)
-            await names["c"].register("stays", third, lost="notify")
+            await names["c"].register("stays", third, on_lost="notify")
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s)
             (line,) = [text for text in caplog.messages if "lose" in text]
@@ -646,7 +649,7 @@ def test_the_log_says_how_many_names_and_processes_a_lost_session_costs(
 def test_many_names_are_lost_regained_and_given_up_a_slice_at_a_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.registry.names.registry.SLICE", 10)
+    monkeypatch.setattr("quorate.registry.names.strong.SLICE", 10)
 
     async def main() -> None:
         async with Names() as names:
@@ -658,7 +661,7 @@ def test_many_names_are_lost_regained_and_given_up_a_slice_at_a_time(
 
             pid, count = names.nodes["c"].spawn(owner), 25
             await asyncio.gather(
-                *(names["c"].register(number, pid, lost="regain") for number in range(count))
+                *(names["c"].register(number, pid, on_lost="regain") for number in range(count))
             )
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s)
@@ -782,7 +785,7 @@ def test_a_process_is_told_that_its_claim_is_lost_although_it_was_being_given_up
             async def owner(self: Process) -> None:
                 got.append(await self.receive())
 
-            await names["c"].register("x", names.nodes["c"].spawn(owner), lost="notify")
+            await names["c"].register("x", names.nodes["c"].spawn(owner), on_lost="notify")
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s / 2)
             leaving = asyncio.ensure_future(names["c"].unregister("x", timeout_s=TIMING.session_ttl_s))
@@ -868,7 +871,7 @@ def test_a_request_that_was_refused_changes_nothing() -> None:
                 await asyncio.get_running_loop().create_future()
 
             pid = names.nodes["a"].spawn(deaf)
-            await names["a"].register("x", pid, lost="notify")
+            await names["a"].register("x", pid, on_lost="notify")
             names.cut_off("a")
             with pytest.raises(NoQuorum):
                 updating = asyncio.ensure_future(names["a"].register("x", pid, metadata=2, timeout_s=0.5))

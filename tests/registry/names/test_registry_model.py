@@ -44,7 +44,7 @@ class History:
             work = registry.register(key, self.pids[letter][-1], timeout_s=2.0)
         elif operation == "register to keep":
             self.pids[letter].append(self.names.nodes[letter].spawn(tireless))
-            work = registry.register(key, self.pids[letter][-1], lost="regain", timeout_s=2.0)
+            work = registry.register(key, self.pids[letter][-1], on_lost="regain", timeout_s=2.0)
         else:
             work = registry.unregister(key, timeout_s=2.0)
         self.tasks.append(asyncio.ensure_future(_quietly(work)))

@@ -1,0 +1,358 @@
+"""Keeps this node's rows, and copies of the rows of other nodes: the shell around `group_machine.py`.
+
+For each peer, a task calls it with the cursor of its copy. The peer replies with the next page as soon as it has one. So one
+page is under way at a time, a slow node delays no other, and the pending call keeps the link open.
+
+A node that has used groups or available names follows all members of the cluster, and all nodes that it is linked with. A
+member that has not follows only the nodes that follow it. If no node uses them, nothing is sent.
+
+A copy is visible from its first complete page until the link is lost. Then it is kept for `KEEP_S`, for a quick return.
+"""
+
+import asyncio
+from bisect import insort
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Any, Protocol
+
+from quorate.consensus import Event, Store, Watch
+from quorate.core import (
+    DecodeError,
+    Down,
+    MonitorRef,
+    NodeLost,
+    NodeUp,
+    Pid,
+    ProcessNode,
+    QuorateError,
+    Request,
+    TooLarge,
+    node_itself,
+    timeout,
+)
+from quorate.registry.backlog import Backlog
+from quorate.registry.records.keys import MEMBERS
+from quorate.registry.records.members import member_key
+from quorate.registry.tasks import BackgroundTasks
+
+from .group_machine import Copy, Cursor, OwnRows, Row, RowId, Rows, decode_page, encode_page
+
+CHANGES, CURSOR = "groups.changes", "groups.cursor"  # the calls between nodes
+RETRY_S = 0.5  # before a peer is called again after a failure
+KEEP_S = 120.0  # for the rows of a node that cannot be reached
+PATIENCE_S = 0.5  # of `refresh`
+SLICE = 500  # rows removed in one turn of the loop
+METADATA_LIMIT_BYTES = 16 * 1024
+
+
+class Listener(Protocol):
+    """Is notified when the visible rows change."""
+
+    def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
+        """These rows were added, changed or removed. `origin` has their present state."""
+        ...
+
+    def visibility_changed(self, origin: Rows) -> None:
+        """All rows of this node have become visible, or hidden."""
+        ...
+
+
+@dataclass(slots=True, eq=False)
+class _Peer:
+    name: str
+    copy: Copy | None = None
+    visible: bool = False
+    seen_at: float = 0.0  # when it was last visible
+    failures: int = 0  # of calls, in all
+    late: bool = False  # it has not answered a barrier in time, nor since
+    barrier: "asyncio.Future[bool] | None" = None  # the next one, which has not been sent
+    in_barrier: bool = False
+    wake: asyncio.Event = field(default_factory=asyncio.Event)  # there is a reason to call it again now
+    progress: asyncio.Event = field(default_factory=asyncio.Event)  # a call has ended
+
+
+@dataclass(slots=True, eq=False)
+class _Process:
+    monitor: MonitorRef
+    rows: dict[int, Row] = field(default_factory=dict)  # by id
+
+
+class Replicator:
+    """See the module. `listed`: whether this node is a member, and not a client or a hidden node."""
+
+    def __init__(self, node: ProcessNode, store: Store, tasks: BackgroundTasks, *, listed: bool) -> None:
+        self.own = OwnRows(node.name, node.creation)
+        self.visible: list[Rows] = [self.own]  # sorted by node
+        self.listeners: list[Listener] = []
+        self.refreshed = False  # at least once
+        self._node = node
+        self._kernel = node.kernel
+        self._clock = node.runtime.clock
+        self._store = store
+        self._tasks = tasks
+        self._listed = listed
+        self._peers: dict[str, _Peer] = {}
+        self._processes: dict[int, _Process] = {}  # that have rows, by serial
+        self._waiting: dict[str, tuple[Cursor, Request]] = {}  # calls of peers that are up to date
+        self._answer_due = False
+        self._backlog = Backlog(self._clock, SLICE)
+        self._members: Watch | None = None  # set from the first use on
+        self._links = node.on_nodes(self._link_changed)
+        self._kernel.services[CHANGES] = self._serve_changes
+        self._kernel.services[CURSOR] = lambda request: request.reply(list(self.own.cursor))
+
+    def use(self) -> None:
+        """Follow all other nodes from now on."""
+        if self._members is None:
+            self._members = self._store.watch(MEMBERS, self._members_changed)
+            self._follow_members(item.key for item in self._store.peek_range(MEMBERS).value)
+            for name in self._node.nodes():
+                self._follow(name)
+
+    def copies(self) -> list[Copy]:
+        """All copies, also the hidden ones."""
+        return [peer.copy for peer in self._peers.values() if peer.copy is not None]
+
+    def close(self) -> None:
+        self._links.cancel()
+        if self._members is not None:
+            self._members.cancel()
+
+    # The rows of this node
+
+    def encode_metadata(self, metadata: object) -> bytes:
+        """Raises `EncodeError`, `TooLarge`."""
+        data = b"" if metadata is None else self._kernel.codec.encode(metadata, "metadata")
+        if len(data) > METADATA_LIMIT_BYTES:
+            raise TooLarge(
+                f"metadata of {len(data)} bytes is over the limit of {METADATA_LIMIT_BYTES}; nothing was changed",
+                size_bytes=len(data),
+                limit_bytes=METADATA_LIMIT_BYTES,
+            )
+        return data
+
+    def metadata_of(self, row: Row) -> object:
+        """The decoded metadata, or a `DecodeError` if this node cannot decode it."""
+        try:
+            return self._kernel.codec.decode(row.metadata) if row.metadata else None
+        except DecodeError as error:
+            return error
+
+    def add(self, key: bytes, pid: Pid, metadata: bytes, generation: int = 0) -> None:
+        """Add a row for a live process of this node. It is removed when the process exits."""
+        process = self._processes.get(pid.serial)
+        if process is None:
+            process = self._processes[pid.serial] = _Process(self._node.watch(pid, self._process_down))
+        row = self.own.add(key, pid, metadata, generation)
+        process.rows[row.id] = row
+        self._own_changed(row)
+
+    def update(
+        self, row: Row, *, metadata: bytes | None = None, beats: tuple[RowId, ...] | None = None
+    ) -> None:
+        row = self._processes[row.pid.serial].rows[row.id] = self.own.update(
+            row, metadata=metadata, beats=beats
+        )
+        self._own_changed(row)
+
+    def remove(self, row: Row) -> None:
+        """Remove a row of this node, if it is still there."""
+        process = self._processes.get(row.pid.serial)
+        if process is None or row.id not in process.rows:
+            return
+        self.own.remove(process.rows.pop(row.id))
+        if not process.rows:
+            self._node.unwatch(self._processes.pop(row.pid.serial).monitor)
+        self._own_changed(row)
+
+    def _process_down(self, down: Down) -> None:
+        self._backlog.add(self.remove, self._processes[down.pid.serial].rows.values())
+
+    def _own_changed(self, row: Row) -> None:
+        if self._waiting and not self._answer_due:  # all changes of this turn go in one page
+            self._answer_due = True
+            self._tasks.start(self._answer_waiting())
+        self._report(self.own, (row,))
+
+    def _report(self, origin: Rows, rows: Sequence[Row]) -> None:
+        for listener in self.listeners:
+            listener.rows_changed(origin, rows)
+
+    # Serving other nodes
+
+    def _serve_changes(self, request: Request) -> None:
+        match request.args:
+            case (str(name), [int(creation), int(revision), int(removals)], bool(wait), *_):
+                cursor = Cursor(creation, revision, removals)
+            case _:
+                raise DecodeError("invalid request for the changes of groups")
+        if self._listed or self._members is not None:
+            self._follow(name)
+        if wait and cursor == self.own.cursor and self._node.is_linked(name):
+            self._waiting[name] = cursor, request
+        else:
+            request.reply(encode_page(self.own.page(cursor)))
+
+    async def _answer_waiting(self) -> None:
+        self._answer_due = False
+        waiting, self._waiting = self._waiting, {}
+        pages: dict[Cursor, bytes] = {}
+        for cursor, request in waiting.values():
+            if cursor not in pages:
+                pages[cursor] = encode_page(self.own.page(cursor))
+            request.reply(pages[cursor])
+
+    # Following other nodes
+
+    def _members_changed(self, events: Sequence[Event]) -> None:
+        self._follow_members(event.key for event in events if event.now is not None)
+
+    def _follow_members(self, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            self._follow(key[len(MEMBERS) :].decode(errors="replace"))
+
+    def _link_changed(self, event: NodeUp | NodeLost) -> None:
+        if isinstance(event, NodeLost):
+            self._waiting.pop(event.node, None)
+        elif self._members is not None or event.node in self._peers:
+            self._follow(event.node)
+
+    def _follow(self, name: str) -> None:
+        if name in self._peers:
+            self._peers[name].wake.set()
+        elif name != self._node.name:
+            self._peers[name] = peer = _Peer(name)
+            self._tasks.start(self._copy_rows(peer))
+
+    async def _copy_rows(self, peer: _Peer) -> None:
+        """Keep the copy up to date, until the peer cannot be reached and is not expected back."""
+        while True:
+            peer.wake.clear()
+            try:
+                await self._copy_page(peer)
+            except QuorateError as error:
+                if isinstance(error, DecodeError):
+                    self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
+                peer.failures += 1
+                self._set_visible(peer, False)
+                peer.progress.set()
+                if peer.copy is not None and (
+                    peer.copy.is_empty() or self._clock.monotonic() > peer.seen_at + KEEP_S
+                ):
+                    peer.copy = None
+                if not self._expects(peer):
+                    del self._peers[peer.name]
+                    return
+                with suppress(TimeoutError):
+                    async with timeout(self._clock, RETRY_S):
+                        await peer.wake.wait()
+
+    def _expects(self, peer: _Peer) -> bool:
+        if peer.copy is not None or peer.wake.is_set():
+            return True
+        return self._members is not None and (
+            self._node.is_linked(peer.name) or self._store.peek(member_key(peer.name)).value is not None
+        )
+
+    async def _copy_page(self, peer: _Peer) -> None:
+        if not self._node.is_linked(peer.name):
+            self._set_visible(peer, False)
+        cursor = Cursor() if peer.copy is None else peer.copy.cursor
+        reply = await self._call(peer, CHANGES, self._node.name, list(cursor), peer.visible)
+        page = decode_page(peer.name, reply)
+        if peer.copy is None or peer.copy.creation != page.cursor.creation:
+            self._set_visible(peer, False)
+            peer.copy, peer.seen_at = Copy(peer.name, page.cursor.creation), self._clock.monotonic()
+        changed = peer.copy.apply(page)
+        if peer.visible:
+            self._report(peer.copy, changed)
+        if page.complete:
+            while removed := peer.copy.sweep(SLICE):
+                if peer.visible:
+                    self._report(peer.copy, removed)
+                await asyncio.sleep(0)
+            self._set_visible(peer, True)
+        peer.progress.set()
+
+    def _set_visible(self, peer: _Peer, visible: bool) -> None:
+        if peer.copy is None or peer.visible == visible:
+            return
+        peer.visible, peer.seen_at = visible, self._clock.monotonic()
+        if visible:
+            insort(self.visible, peer.copy, key=attrgetter("node"))
+        else:
+            self.visible.remove(peer.copy)
+        if not peer.copy.is_empty():
+            for listener in self.listeners:
+                listener.visibility_changed(peer.copy)
+
+    async def _call(self, peer: _Peer, method: str, *args: object) -> Any:
+        """There is no time limit, because the link is closed if the peer stays silent."""
+        return await self._kernel.ask(node_itself(peer.name), method, args, {}, None)
+
+    # Barriers
+
+    async def refresh(self) -> None:
+        """`sync` with the nodes that are known to respond. A node that does not delays one call, by `PATIENCE_S`."""
+        self.use()
+        await self._sync(
+            [
+                peer
+                for peer in self._peers.values()
+                if not peer.late and (not peer.failures or self._node.is_linked(peer.name))
+            ],
+            PATIENCE_S,
+        )
+
+    async def sync(self, timeout_s: float | None) -> list[str]:
+        """Wait until all earlier changes on other nodes are visible here. Returns the nodes for which that has failed."""
+        self.use()
+        return await self._sync(list(self._peers.values()), timeout_s)
+
+    async def _sync(self, peers: list[_Peer], timeout_s: float | None) -> list[str]:
+        barriers = {peer: self._next_barrier(peer) for peer in peers}
+        if barriers:
+            with suppress(TimeoutError):
+                async with timeout(self._clock, timeout_s):
+                    await asyncio.wait(barriers.values())
+        self.refreshed = True
+        for peer, barrier in barriers.items():
+            peer.late = peer.late or not barrier.done()
+        return sorted(
+            peer.name for peer, barrier in barriers.items() if not (barrier.done() and barrier.result())
+        )
+
+    def _next_barrier(self, peer: _Peer) -> "asyncio.Future[bool]":
+        """Concurrent callers share a barrier, if it is sent after their calls began."""
+        if peer.barrier is None:
+            peer.barrier = self._kernel.loop.create_future()
+            if not peer.in_barrier:
+                peer.in_barrier = True
+                self._tasks.start(self._run_barriers(peer))
+        return peer.barrier
+
+    async def _run_barriers(self, peer: _Peer) -> None:
+        while (barrier := peer.barrier) is not None:
+            peer.barrier = None
+            try:
+                barrier.set_result(await self._catch_up(peer))
+            except QuorateError:
+                barrier.set_result(False)
+            peer.late = False
+        peer.in_barrier = False
+
+    async def _catch_up(self, peer: _Peer) -> bool:
+        """Ask a peer for its cursor, and wait until the copy has reached it. Returns False if the copying fails."""
+        match await self._call(peer, CURSOR):
+            case [int(creation), int(revision), int(removals), *_] if self._peers.get(peer.name) is peer:
+                goal, failures = Cursor(creation, revision, removals), peer.failures
+            case _:
+                return False
+        while not (peer.visible and peer.copy is not None and peer.copy.cursor.includes(goal)):
+            if peer.failures > failures:
+                return False
+            peer.progress.clear()
+            await peer.progress.wait()
+        return True

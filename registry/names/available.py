@@ -1,0 +1,334 @@
+"""The available scope: names that both sides of a partition go on registering. They are rows, copied as those of groups.
+
+Each node has at most one row for a name. Of the rows that a node sees, the first by (generation, node) is the owner. A new row
+gets a higher generation than all that its node knows, so an earlier owner comes before one that replaced it during a partition.
+
+If there are several rows, only the node of the first one decides, with its `resolve_conflict` if it has one. Either it withdraws
+its own row, or it lists the others in `Row.beats`, and their nodes withdraw them. So the nodes agree whatever that function does,
+and no process loses to one whose node knows that it is dead.
+
+A loser's claim is invalid before its `merge` begins. So calls by name either are in its mailbox by then, or go to the winner.
+"""
+
+import asyncio
+import heapq
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextvars import Context
+from dataclasses import replace
+from itertools import islice
+from operator import itemgetter
+
+from quorate.core import (
+    Busy,
+    CalleeExited,
+    CallTimeout,
+    NodeDown,
+    NoProcess,
+    Pid,
+    ProcessNode,
+    QuorateError,
+    sleep,
+)
+from quorate.registry.backlog import Backlog
+from quorate.registry.errors import ConflictLost, NameTaken
+from quorate.registry.groups.changes import Snapshot, Watchers
+from quorate.registry.groups.group_machine import Row, Rows
+from quorate.registry.groups.replicator import Replicator
+from quorate.registry.local import local_cell
+from quorate.registry.records.keys import NAMES, decode_name
+from quorate.registry.tasks import BackgroundTasks
+
+from .claim import Claim
+from .held import Held, report_lost
+from .registration import Entry, RegistrationRequest
+
+log = logging.getLogger("quorate.registry")
+
+SLICE = 1000  # names examined in one turn of the loop
+MERGES = 100  # that run concurrently on one node
+RETRY_S = 0.5  # before a merge is repeated
+_NO_WINNER = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy)  # errors after which a merge is repeated
+
+
+class AvailableNames:
+    """The available names of one node. `Registry` describes the operations."""
+
+    def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
+        self.watchers = Watchers()
+        self._node = node
+        self._kernel = node.kernel
+        self._replicator = replicator
+        self._own = replicator.own
+        self._tasks = tasks
+        self._held: dict[bytes, Held] = {}  # one for each name in `_own`
+        self._merging: dict[tuple[bytes, Pid], Held] = {}  # losers
+        self._merges = asyncio.Semaphore(MERGES)
+        self._revision = 0  # for the watchers
+        self._backlog = Backlog(node.runtime.clock, SLICE)
+        replicator.listeners.append(self)
+
+    # Reading
+
+    def age_s(self) -> float:
+        """No bound is known, because a node that is cut off may have an owner."""
+        return float("inf")
+
+    async def lookup(self, key: bytes, timeout_s: float | None = None) -> Entry | None:
+        if self.peek_owner(key) is None:
+            await self._replicator.refresh()
+        return self.living(self._first(key, self._replicator.visible))
+
+    def peek_owner(self, key: bytes) -> Pid | None:
+        self._replicator.use()
+        row = self._first(key, self._replicator.visible)
+        return None if row is None else row.pid
+
+    async def snapshot(self, prefix: bytes, timeout_s: float | None = None) -> Snapshot:
+        await self._replicator.refresh()
+        return self._all(prefix), self._revision
+
+    def peek_all(self, prefix: bytes) -> list[Entry]:
+        self._replicator.use()
+        return [self.entry(row) for _, row in self._all(prefix) if row is not None]
+
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, timeout_s: float | None
+    ) -> list[tuple[bytes, Row]]:
+        """The first `limit` owners whose keys are greater than `after`. The rows are not sorted, so this examines all."""
+        await self._replicator.refresh()
+        found: list[tuple[bytes, Row]] = []
+        rest = self._all(prefix)
+        while some := list(islice(rest, SLICE)):
+            found += [(key, row) for key, row in some if row is not None and key > after]
+            if len(found) > 2 * limit:
+                found = heapq.nsmallest(limit, found, key=itemgetter(0))
+            await asyncio.sleep(0)
+        return sorted(found, key=itemgetter(0))[:limit]
+
+    def living(self, row: Row | None) -> Entry | None:
+        return None if row is None or self._kernel.has_ended(row.pid) else self.entry(row)
+
+    def entry(self, row: Row) -> Entry:
+        metadata = self._replicator.metadata_of(row)
+        return Entry(decode_name(row.key[len(NAMES) :]), row.pid, 0, metadata, 0, 0, row.version, "available")
+
+    def _first(self, key: bytes, origins: Iterable[Rows]) -> Row | None:
+        first = None
+        for rows in origins:
+            row = rows.names.get(key)
+            if (
+                row is not None
+                and (first is None or row.generation < first.generation)
+                and not self._kernel.has_ended(row.pid)
+            ):
+                first = row
+        return first
+
+    def _all(self, prefix: bytes) -> Iterator[tuple[bytes, Row | None]]:
+        """The owners as they are now. For each other row there is an empty item, so that readers can count their steps."""
+        origins = [rows.copy_of_names() for rows in self._replicator.visible]
+        return (
+            (key, row) if key.startswith(prefix) and self._first(key, origins) is row else (b"", None)
+            for rows in origins
+            for key, row in rows.names.items()
+        )
+
+    # Writing
+
+    async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
+        owner = self._first(key, self._replicator.visible)
+        if not self._replicator.refreshed or (owner is not None and owner.pid.node != self._own.node):
+            await self._replicator.refresh()  # this node may be new, or the owner may have given the name up
+            local_cell(self._kernel, asked.pid)
+            owner = self._first(key, self._replicator.visible)
+        metadata = self._replicator.encode_metadata(asked.metadata)
+        mine = self._own.names.get(key)
+        if mine is not None and mine.pid == asked.pid:
+            held = self._held[key]
+            held.asked = asked
+            if metadata != mine.metadata:
+                self._replicator.update(mine, metadata=metadata)
+            return held.claim
+        if owner is not None:
+            raise NameTaken(asked.term, owner.pid, 0)
+        if self._merging and (key, asked.pid) in self._merging:
+            raise ConflictLost(asked.term, 0)
+        held = Held(Claim(asked.term, asked.pid, 0, None, 0, key), asked)
+        self._add(key, held, metadata)
+        return held.claim
+
+    async def register_free(
+        self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]:
+        """Register the names that are free here. None in the result: `register` that one instead."""
+        results: list[Claim | QuorateError | None] = []
+        for key, asked in wanted:
+            try:
+                local_cell(self._kernel, asked.pid)
+                free = self._first(key, self._replicator.visible) is None
+                results.append(await self.register(key, asked, timeout_s) if free else None)
+            except QuorateError as error:
+                results.append(error)
+        return results
+
+    def _add(self, key: bytes, held: Held, metadata: bytes) -> None:
+        """Give a name without an owner to a process of this node."""
+        if (dead := self._own.names.get(key)) is not None:
+            self._replicator.remove(dead)
+        generation = 1
+        for rows in self._replicator.copies():
+            if (row := rows.names.get(key)) is not None:
+                generation = max(generation, row.generation + 1)
+        self._held[key] = held
+        self._replicator.add(key, held.claim.pid, metadata, generation)
+
+    async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
+        held = self._held.get(key)
+        if held is None or (only is not None and held.claim is not only):
+            return False
+        self._replicator.remove(self._own.names[key])
+        return True
+
+    async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
+        row = self._own.names.get(key)
+        if row is None or (row.pid, row.version) != (pid, version):
+            return False
+        self._replicator.update(row, metadata=self._replicator.encode_metadata(metadata))
+        return True
+
+    def claim(self, key: bytes) -> Claim | None:
+        held = self._held.get(key)
+        return None if held is None else held.claim
+
+    def claims(self) -> list[Claim]:
+        return [held.claim for held in self._held.values()]
+
+    def close(self) -> None:
+        self.watchers.close()
+        for held in (*self._held.values(), *self._merging.values()):
+            held.claim.end()
+
+    # See `Listener`
+
+    def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
+        for row in rows:
+            if not row.generation:
+                continue
+            key = row.key
+            if origin is not self._own:
+                if key in self._held:
+                    self._backlog.add(self._resolve, (key,))
+            elif key not in origin.names and key in self._held:
+                self._held.pop(key).claim.end()
+            if self.watchers:
+                self._revision += 1
+                self.watchers.changed(key, self._first(key, self._replicator.visible), self._revision)
+
+    def visibility_changed(self, origin: Rows) -> None:
+        if origin.names:
+            self.watchers.outdate()
+            fewer = min(origin.names, self._own.names, key=len)
+            self._backlog.add(self._resolve, fewer)
+
+    # Conflicts
+
+    def _resolve(self, key: bytes) -> None:
+        """Do this node's part in the conflict about a name, if there is one."""
+        mine = self._own.names.get(key)
+        if mine is None:
+            return
+        rivals = [
+            row
+            for rows in self._replicator.visible
+            if rows is not self._own and (row := rows.names.get(key)) and not self._kernel.has_ended(row.pid)
+        ]
+        winner = next((rival for rival in rivals if mine.full_id in rival.beats), None)
+        if winner is None:
+            undecided = [rival for rival in rivals if rival.full_id not in mine.beats]
+            if not undecided or self._first(key, self._replicator.visible) is not mine:
+                return
+            winner = self._choose(self._held[key].asked, mine, undecided)
+            if self._own.names.get(key) is not mine:  # changed by the user's function
+                self._backlog.add(self._resolve, (key,))
+                return
+        if winner is mine:
+            self._replicator.update(mine, beats=tuple(rival.full_id for rival in rivals))
+        else:
+            self._lose(key, mine, winner.pid)
+
+    def _choose(self, asked: RegistrationRequest, mine: Row, rivals: list[Row]) -> Row:
+        best = mine
+        if asked.resolve_conflict is None:
+            return best
+        try:
+            for rival in rivals:
+                first, second = (replace(self.entry(row), name=asked.term) for row in (best, rival))
+                chosen = Context().run(asked.resolve_conflict, asked.term, first, second)
+                if chosen is not first and chosen is not second:
+                    raise TypeError(
+                        f"resolve_conflict must return one of its two entries, not {chosen!r:.100}"
+                    )
+                best = rival if chosen is second else best
+        except Exception:  # noqa: BLE001 -- the user's code
+            self._kernel.limited_log.exception(
+                "resolve_conflict for %r has failed, so %s keeps it", asked.term, mine.pid
+            )
+            return mine
+        return best
+
+    def _lose(self, key: bytes, row: Row, winner: Pid) -> None:
+        held = self._held.pop(key)
+        held.claim.leaving = True
+        self._replicator.remove(row)
+        self._kernel.limited_log.warning(
+            "%s and %s both had the available name %r, and the second keeps it",
+            row.pid,
+            winner,
+            held.claim.name,
+        )
+        if held.asked.merge is None:
+            self._lost(held, winner)
+        else:
+            self._merging[key, row.pid] = held
+            self._tasks.start(self._merge(key, held, row.metadata, winner))
+
+    async def _merge(self, key: bytes, held: Held, metadata: bytes, winner: Pid) -> None:
+        """Merge a loser into the owner. If there is no owner any more before that has succeeded, the loser gets the name back."""
+        pid = held.claim.pid
+        try:
+            while not self._kernel.has_ended(pid):
+                async with self._merges:
+                    owner = self._first(key, self._replicator.visible)
+                    if owner is None and not self._kernel.has_ended(pid):
+                        held.claim.leaving = False
+                        self._add(key, held, metadata)
+                        return
+                    winner = winner if owner is None else owner.pid
+                    if owner is None or await self._try_to_merge(held.asked):
+                        break
+                await sleep(self._node.runtime.clock, RETRY_S)
+        finally:
+            del self._merging[key, pid]
+        self._lost(held, winner)
+
+    async def _try_to_merge(self, asked: RegistrationRequest) -> bool:
+        """Returns False if it has to be repeated."""
+        try:
+            if asked.merge is not None:
+                await asked.merge()
+        except _NO_WINNER as error:
+            self._kernel.limited_log.warning(
+                "the merge for %r has failed, and will be repeated: %s", asked.term, error
+            )
+            return False
+        except Exception:
+            log.exception(
+                "the merge for %r has raised, so the state of %s may be lost", asked.term, asked.pid
+            )
+        return True
+
+    def _lost(self, held: Held, winner: Pid) -> None:
+        asked = replace(held.asked, on_lost="exit") if held.asked.on_lost == "regain" else held.asked
+        if held.claim.end() and not self._kernel.has_ended(asked.pid):
+            report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, winner))

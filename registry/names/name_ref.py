@@ -1,0 +1,396 @@
+"""References that follow the owner of a name, and the requests that go to the owner's node.
+
+A message goes to the node that has the owner according to this node's copy. That node delivers it only if one of its processes
+has a valid claim to the name. Otherwise it refuses a call, and the caller asks who the owner is now; and it passes a cast on.
+So an outdated copy costs time, but never reaches a former owner.
+
+Nothing is kept for a name, except the casts that wait for its owner.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from quorate.consensus import NoQuorum, OutcomeUnknown, StoreError, StoreStopped
+from quorate.core import (
+    Busy,
+    CallCycle,
+    CalleeExited,
+    CallTimeout,
+    Code,
+    DecodeError,
+    EncodeError,
+    GenServer,
+    MonitorRef,
+    NodeDown,
+    NoProcess,
+    NotCallable,
+    NotConnected,
+    Pid,
+    Process,
+    ProcessNode,
+    QuorateError,
+    Ref,
+    Request,
+    TooLarge,
+    method_name,
+    node_itself,
+    sleep,
+    timeout,
+)
+from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
+from quorate.registry.records.keys import NAMES, decode_name
+from quorate.registry.tasks import BackgroundTasks
+
+from .available import AvailableNames
+from .registration import Entry, Scope
+from .strong import StrongNames
+
+S_co = TypeVar("S_co", bound=GenServer, covariant=True)
+Names = StrongNames | AvailableNames
+Address = tuple[Scope, bytes]  # of a name
+
+DELIVER, COMPARE_AND_SET = "names.deliver", "names.compare_and_set"  # the calls between nodes
+PLAIN = ""  # the method of a message for `handle_info`
+REPEATS = 5  # of an idempotent call
+HOPS = 2  # how often a cast is passed on
+HELD_LIMIT = 10_000  # casts that wait for owners on one node
+SLICE = 200  # of them, sent in one turn of the loop
+RETRY_S = 0.2  # before an owner that has refused a call, or cannot be reached, is tried again
+_NO_SERIAL = 2**63 - 1
+
+
+class NameRef(Ref[S_co]):
+    """A reference to whichever process owns a name. It can be sent to other nodes. See `Registry.named`."""
+
+    __slots__ = ("_router", "address")
+
+    def __init__(self, router: "NameRouter", address: Address, timeout_s: float | None) -> None:
+        self._kernel, self._timeout_s = router.kernel, timeout_s
+        self._router = router
+        self.address = address
+
+    if not TYPE_CHECKING:  # the signatures are those of `Ref`
+
+        @property
+        def pid(self):
+            """The owner as far as this node knows. If it knows none, a pid that no process has."""
+            scope, key = self.address
+            owner = self._router.scopes[scope].peek_owner(key)
+            return owner or Pid(self._kernel.name, self._kernel.creation, _NO_SERIAL)
+
+        async def call(self, method, /, *args, **kwargs):
+            """See `Registry.named`."""
+            repeats = REPEATS if getattr(method, "_quorate_idempotent", False) else 0
+            return await self._router.call(
+                self.address, method_name(method), args, kwargs, self._timeout_s, repeats
+            )
+
+        def cast(self, method, /, *args, **kwargs):
+            """See `Registry.named`."""
+            self._router.cast(self.address, Request(method_name(method), args, kwargs, None))
+
+    def send(self, message: object) -> None:
+        """Send a plain message, as `cast` does."""
+        self._router.cast(self.address, Request(PLAIN, (message,), {}, None))
+
+    async def monitor(self, process: Process) -> MonitorRef:
+        """Let `process` monitor the present owner. If there is none, it gets a `Down` with "noproc". Raises `NoQuorum`."""
+        scope, key = self.address
+        entry = await self._router.scopes[scope].lookup(key)
+        return process.monitor(self.pid if entry is None else entry.pid)
+
+    def within(self, timeout_s: float | None) -> "NameRef[S_co]":
+        """See `Ref.within`."""
+        return NameRef(self._router, self.address, super().within(timeout_s)._timeout_s)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, NameRef) and self.address == other.address
+
+    def __hash__(self) -> int:
+        return hash(self.address)
+
+    def __repr__(self) -> str:
+        return f"Ref({_shown(self.address)})"
+
+
+@dataclass(slots=True, eq=False)
+class _Held:
+    """The casts that wait for the owner of one name: each with its hops, its sender's context and its deadline."""
+
+    casts: deque[tuple[Request, int, Context, float]] = field(default_factory=deque)
+    sent: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class NameRouter:
+    """See the module. Each node has one."""
+
+    def __init__(self, node: ProcessNode, scopes: Mapping[Scope, Names], tasks: BackgroundTasks) -> None:
+        self.kernel = node.kernel
+        self.scopes = scopes
+        self._clock = node.runtime.clock
+        self._tasks = tasks
+        self._held: dict[Address, _Held] = {}
+        self._held_count = 0
+        self.kernel.services[DELIVER] = self._serve_delivery
+        self.kernel.services[COMPARE_AND_SET] = self._serve_compare_and_set
+        self.kernel.codec.extend(NameRef, Code.NAME_REF, lambda ref: list(ref.address), self._received_ref)
+
+    def ref(self, address: Address) -> NameRef[Any]:
+        return NameRef(self, address, self.kernel.config.call_timeout_s)
+
+    def _received_ref(self, plain: object) -> NameRef[Any]:
+        match plain:
+            case ["strong" | "available" as scope, bytes(key), *_]:
+                decode_name(key[len(NAMES) :])
+                return self.ref((scope, key))
+        raise DecodeError(f"{plain!r:.100} is not a reference to a name")
+
+    async def wait_for(self, address: Address) -> Entry:
+        """Wait until a name has an owner, also through a time without a majority. Raises `StoreStopped`."""
+        names, key = self.scopes[address[0]], address[1]
+        while not names.watchers.closed:
+            with names.watchers.expect(key) as changed, suppress(NoQuorum):
+                if (entry := await names.lookup(key)) is not None:
+                    return entry
+                await changed.wait()
+        raise StoreStopped(f"{self.kernel.name} has stopped; nothing happened")
+
+    # Calls
+
+    async def call(
+        self,
+        address: Address,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        timeout_s: float | None,
+        repeats: int,
+    ) -> Any:
+        """Call the owner. After an unknown outcome, the call is made again up to `repeats` times."""
+        left_s, began = timeout_s, self._clock.monotonic()
+        owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
+        refusal: QuorateError | None = None
+        unknown: OutcomeUnknown | None = None
+        tried: Pid | None = None
+        while True:
+            if owner is None:
+                with suppress(TimeoutError, StoreError):
+                    async with timeout(self._clock, _left(timeout_s, self._clock.monotonic() - began)):
+                        owner = await self._next_owner(address, tried)
+                left_s = _left(timeout_s, self._clock.monotonic() - began)
+                if owner is None or (left_s is not None and left_s <= 0):
+                    raise unknown or self._no_owner(address, timeout_s, refusal)
+            try:
+                return await self._ask(address, owner, method, args, kwargs, left_s)
+            except (NoProcess, NotConnected) as error:
+                refusal = error
+            except (NodeDown, CalleeExited, CallTimeout) as error:
+                unknown = _unknown(address, method, error)
+                if not repeats or isinstance(error, CallTimeout):
+                    raise unknown from error
+                repeats -= 1
+            except _NOT_HANDLED as error:
+                if unknown is None:
+                    raise
+                raise unknown from error  # an earlier attempt may have had an effect
+            owner, tried = None, owner
+
+    async def _ask(
+        self,
+        address: Address,
+        owner: Pid,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        timeout_s: float | None,
+    ) -> Any:
+        if owner.node == self.kernel.name:
+            return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
+        return await self.kernel.ask(
+            node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s
+        )
+
+    async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
+        """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another."""
+        if (held := self._held.get(address)) is not None:
+            await held.sent.wait()
+        names = self.scopes[address[0]]
+        with names.watchers.expect(address[1]) as changed:
+            if (
+                tried is not None and names.peek_owner(address[1]) == tried
+            ):  # the copy follows the changes by itself
+                with suppress(TimeoutError):
+                    async with timeout(self._clock, RETRY_S):
+                        await changed.wait()
+        return names.peek_owner(address[1]) or (await self.wait_for(address)).pid
+
+    def _no_owner(
+        self, address: Address, timeout_s: float | None, refusal: QuorateError | None
+    ) -> QuorateError:
+        scope, key = address
+        names = self.scopes[scope]
+        if isinstance(refusal, NotConnected) and names.peek_owner(key) is not None:
+            return NotConnected(f"the owner of {_shown(address)} cannot be reached: {refusal}")
+        why = (
+            f"{self.kernel.name} has stopped"
+            if timeout_s is None or names.watchers.closed
+            else f"{timeout_s:g} s are over"
+        )
+        return NoProcess(f"no owner of {_shown(address)} was found, and {why}; nothing happened")
+
+    def _owner_here(self, address: Address) -> Pid:
+        """The process of this node that has a valid claim. Raises `NoProcess`."""
+        claim = self.scopes[address[0]].claim(address[1])
+        if claim is None or self.kernel.has_ended(claim.pid):
+            raise NoProcess(f"no process of {self.kernel.name} has {_shown(address)}; nothing happened")
+        return claim.pid
+
+    def _serve_delivery(self, request: Request) -> None:
+        match request.args:
+            case ("strong" | "available" as scope, bytes(key), str(method), int(hops), *args):
+                inner = Request(method, tuple(args), request.kwargs, request.caller, request.chain)
+            case _:
+                raise DecodeError("invalid message to a name")
+        if request.caller is not None:
+            self.kernel.request(self._owner_here((scope, key)), inner)
+        else:
+            self._pass_on((scope, key), inner, hops + 1)
+
+    # Casts
+
+    def cast(self, address: Address, request: Request) -> None:
+        """Raises `Busy`, `EncodeError`, `TooLarge`."""
+        owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
+        if owner is None or not self._send(address, owner, request, 0):
+            self._hold(address, request, 0)
+
+    def _pass_on(self, address: Address, request: Request, hops: int) -> None:
+        """Deliver a cast from another node here, or else to the present owner."""
+        if address in self._held or not self._send(address, self.kernel.pid, request, hops):
+            if hops <= HOPS:
+                self._hold(address, request, hops)
+            else:
+                self._dropped(address, "its owner keeps changing")
+
+    def _send(self, address: Address, owner: Pid, request: Request, hops: int) -> bool:
+        """Returns False if the owner is on this node, but has no valid claim."""
+        if owner.node != self.kernel.name:
+            fields = (*address, request.method, hops, *request.args)
+            self.kernel.request(node_itself(owner.node), Request(DELIVER, fields, request.kwargs, None))
+            return True
+        try:
+            pid = self._owner_here(address)
+        except NoProcess:
+            return False
+        if request.method == PLAIN:
+            self.kernel.send(pid, request.args[0])
+        else:
+            self.kernel.request(pid, request)
+        return True
+
+    def _hold(self, address: Address, request: Request, hops: int) -> None:
+        if self._held_count >= HELD_LIMIT:
+            raise Busy(
+                f"{HELD_LIMIT} messages wait for the owners of names, so the one to {_shown(address)} was not sent"
+            )
+        held = self._held.get(address)
+        if held is None:
+            held = self._held[address] = _Held()
+            self._tasks.start(self._send_held(address, held))
+        self._held_count += 1
+        deadline = self._clock.monotonic() + self.kernel.config.call_timeout_s
+        held.casts.append((request, hops, copy_context(), deadline))
+
+    async def _send_held(self, address: Address, held: _Held) -> None:
+        """Send the casts in order when there is an owner. Drop those that have waited as long as a call would."""
+        try:
+            while held.casts:
+                owner = None
+                with suppress(TimeoutError, StoreError):
+                    async with timeout(self._clock, max(0.0, held.casts[0][3] - self._clock.monotonic())):
+                        owner = (await self.wait_for(address)).pid
+                progress = self._send_some(address, held, owner)
+                await sleep(self._clock, 0 if progress else RETRY_S)
+        finally:
+            del self._held[address]
+            held.sent.set()
+
+    def _send_some(self, address: Address, held: _Held, owner: Pid | None) -> bool:
+        """Send or drop a slice of the casts. Returns False if the rest has to wait."""
+        for _ in range(min(SLICE, len(held.casts))):
+            request, hops, context, deadline = held.casts[0]
+            try:
+                if owner is None or not context.run(self._send, address, owner, request, hops):
+                    if self._clock.monotonic() < deadline:
+                        return False
+                    self._dropped(address, "no owner was found in time")
+            except QuorateError as error:
+                self._dropped(address, str(error))
+            held.casts.popleft()
+            self._held_count -= 1
+        return True
+
+    def _dropped(self, address: Address, why: str) -> None:
+        self.kernel.limited_log.warning("a message to %s was dropped: %s", _shown(address), why)
+
+    # Metadata
+
+    async def compare_and_set(self, address: Address, pid: Pid, version: int, metadata: object) -> bool:
+        """See `Registry.compare_and_set`."""
+        if pid.node == self.kernel.name:
+            return await self.scopes[address[0]].compare_and_set(address[1], pid, version, metadata)
+        fields, limit_s = (*address, pid, version, metadata), 2 * self.kernel.config.call_timeout_s
+        try:
+            answer = await self.kernel.ask(node_itself(pid.node), COMPARE_AND_SET, fields, {}, limit_s)
+        except NotConnected:
+            raise
+        except (NodeDown, CallTimeout) as error:
+            raise _unknown(address, "compare_and_set", error) from error
+        if isinstance(answer, bool):
+            return answer
+        raise _REPORTED.get(answer[0], NoQuorum)(answer[1])
+
+    def _serve_compare_and_set(self, request: Request) -> None:
+        async def serve(names: Names, key: bytes, pid: Pid, version: int, metadata: object) -> None:
+            try:
+                request.reply(await names.compare_and_set(key, pid, version, metadata))
+            except QuorateError as error:
+                request.reply([type(error).__name__, str(error)])
+
+        match request.args:
+            case ("strong" | "available" as scope, bytes(key), Pid() as pid, int(version), metadata, *_):
+                self._tasks.start(serve(self.scopes[scope], key, pid, version, metadata))
+            case _:
+                raise DecodeError("invalid request for compare_and_set")
+
+
+_NOT_HANDLED = (CallCycle, NotCallable, Busy, EncodeError, TooLarge)
+_REPORTED: dict[str, type[QuorateError]] = {  # by another node; after any other error, nothing has happened
+    "OutcomeUnknown": OutcomeUnknown,
+    "DiskFailed": OutcomeUnknown,
+    "EncodeError": EncodeError,
+    "TooLarge": TooLarge,
+}
+
+
+def _left(limit_s: float | None, used_s: float) -> float | None:
+    return None if limit_s is None else max(0.0, limit_s - used_s)
+
+
+def _shown(address: Address) -> str:
+    scope, key = address
+    return f"the {'available ' * (scope == 'available')}name {decode_name(key[len(NAMES) :])!r}"
+
+
+def _unknown(address: Address, method: str, error: NodeDown | CalleeExited | CallTimeout) -> OutcomeUnknown:
+    owner, end = f"the owner of {_shown(address)}", f"the call of {method}, so the outcome is unknown"
+    if isinstance(error, CalleeExited):
+        return OwnerExited(f"{owner} exited during {end}", error.reason)
+    if isinstance(error, NodeDown):
+        return OwnerUnreachable(f"the link to {owner} was lost during {end}")
+    return OwnerTimeout(f"{owner} has not replied in time to {end}")

@@ -1,0 +1,538 @@
+"""The strong scope: names with one owner each in the whole cluster. The shell around `registration.py`, over the store.
+
+The store is the authority over names. A node writes only for its own processes, in its session. It removes a name as soon
+as its process is dead, and replaces another owner only if that is known to be dead.
+While a claim is valid, no other process can own the name.
+"""
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from quorate.consensus import (
+    OPS_LIMIT,
+    Delete,
+    Event,
+    Get,
+    KeyValue,
+    NoQuorum,
+    OutcomeUnknown,
+    Put,
+    SessionLost,
+    Store,
+    StoreError,
+    StoreStopped,
+    absent,
+    created_at,
+    unchanged,
+)
+from quorate.core import (
+    Down,
+    EncodeError,
+    Pid,
+    ProcessNode,
+    QuorateError,
+    TooLarge,
+    sleep,
+)
+from quorate.registry.backlog import Backlog
+from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
+from quorate.registry.local import local_cell
+from quorate.registry.records.keys import NAMES
+from quorate.registry.session import session_id
+from quorate.registry.tasks import BackgroundTasks
+
+from .claim import Claim, ClaimRegained
+from .held import Held, Owner, report_lost
+from .registration import (
+    Doubt,
+    Doubts,
+    Gone,
+    OfSingleton,
+    RegistrationRequest,
+    Replace,
+    Taken,
+    Won,
+    decide,
+    encode_record,
+    fence_of,
+    want_key_of,
+)
+from .removals import Removals
+from .strong_reads import StrongReads
+from .turns import Line, Turns
+
+log = logging.getLogger("quorate.registry")
+
+# After these, a transaction may have been carried out, or may still be. A coroutine is closed if its process does not exit in time.
+UNSETTLED = (OutcomeUnknown, asyncio.CancelledError, GeneratorExit)
+RETRY_S = 0.2
+GROUP = OPS_LIMIT // 2  # names in one transaction, each with two conditions
+GROUP_BYTES = 256 * 1024
+SLICE = 500  # names handled in one turn of the loop: a few milliseconds
+
+
+class StrongNames(StrongReads):
+    """The strong names of one node. `Registry` describes the operations."""
+
+    def __init__(self, node: ProcessNode, store: Store, tasks: BackgroundTasks) -> None:
+        super().__init__(node, store)
+        self._tasks = tasks
+        self._clock = node.runtime.clock
+        self._turns = Turns(self._clock)  # of the operations on each name
+        self._held: dict[bytes, Held] = {}
+        self._doubts: Doubts[RegistrationRequest] = Doubts()
+        self._attempts = itertools.count(1)
+        self._owners: dict[Pid, Owner] = {}
+        self._to_regain: dict[bytes, Held] = {}  # lost names that are to be registered again
+        self._regainer: asyncio.Task[None] | None = None
+        self._removals = Removals(store, self._clock, tasks.start)
+        self._backlog = Backlog(self._clock, SLICE)  # of claims that have ended
+        self._watch = store.watch(NAMES, self._seen)
+        self._session_watch = store.session.subscribe(self._session_changed)
+
+    # Registering
+
+    async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
+        pid, asked = asked.pid, self._kept(asked)
+        call = next(self._attempts)
+        await self._session_id(timeout_s)
+        async with self._turns.take(key, timeout_s) as line:
+            local_cell(self._kernel, pid)  # it may have died while this call waited
+            attempt, fence = line.seen
+            owner = self.living(self._store.peek(key).value) if attempt > call else None
+            if owner is not None and owner.fence == fence and owner.pid != pid:
+                raise NameTaken(asked.term, owner.pid, fence)  # found while this call waited
+            held = self._held.get(key)
+            mine = held is not None and held.claim.pid == pid and held.claim.valid()
+            if mine and held is not None and await self._update(key, held, asked, timeout_s):
+                return held.claim
+            return await self._register(key, asked, line, timeout_s)
+
+    async def register_free(
+        self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]:
+        """Register up to `GROUP` names that seem free in one transaction. None in the result: `register` that one instead."""
+        results: list[Claim | QuorateError | None] = [None] * len(wanted)
+        session = self._store.session.id or await self._session_id(timeout_s)
+        group: list[tuple[int, Put, Doubt[RegistrationRequest]]] = []
+        size_bytes = 0
+        try:
+            for index, (key, asked) in enumerate(wanted):
+                if self._turns.is_taken(key) or self._store.peek(key).value is not None:
+                    continue
+                with suppress(EncodeError, TooLarge):
+                    attempt = next(self._attempts)
+                    value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
+                    if (size_bytes := size_bytes + len(key) + len(value)) <= GROUP_BYTES:
+                        group.append(
+                            (index, Put(key, value, session), Doubt(attempt, session, self._kept(asked)))
+                        )
+                        self._turns.take_free(key)
+            outcome = await self._put_all(group, timeout_s) if group else None
+            for index, put, doubt in group:
+                if isinstance(outcome, int):
+                    try:
+                        results[index] = self._won(put.key, doubt.asked, doubt.attempt, outcome, session)
+                    except (NotLocal, ClaimLost) as error:
+                        results[index] = error
+                else:
+                    results[index] = outcome
+        finally:
+            for _, put, _ in group:
+                self._turns.release(put.key)
+        return results
+
+    async def _put_all(
+        self, group: list[tuple[int, Put, Doubt[RegistrationRequest]]], timeout_s: float | None
+    ) -> int | StoreError | None:
+        """Returns the fence of all these names, or the error for all; None if one was taken, or the session has ended."""
+        guards = [absent(key) for _, put, _ in group for key in (put.key, want_key_of(put.key))]
+        try:
+            try:
+                result = await self._store.txn(guards, [put for _, put, _ in group], timeout_s=timeout_s)
+            except UNSETTLED:
+                for _, put, doubt in group:
+                    self._doubt(put.key, doubt)
+                raise
+        except StoreError as error:
+            return None if isinstance(error, SessionLost) else error
+        return fence_of(result.results[0]) if result.succeeded else None
+
+    async def _register(
+        self,
+        key: bytes,
+        asked: RegistrationRequest,
+        line: Line,
+        timeout_s: float | None = None,
+        *,
+        again: bool = False,
+    ) -> Claim:
+        """`again`: regain a name, unless the process has registered it again itself."""
+        want = want_key_of(key)
+        while True:
+            attempt = next(self._attempts)
+            value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
+            session = self._store.session.id or await self._session_id(timeout_s)
+            put = Put(key, value, session)
+            try:
+                result = await self._store.txn(
+                    [absent(key), absent(want)], [put], [Get(want), Get(key)], timeout_s=timeout_s
+                )
+            except SessionLost:
+                continue
+            except UNSETTLED:
+                self._doubt(key, Doubt(attempt, session, asked))
+                raise
+            match decide(self._codec, result, asked.pid, session, attempt, self._kernel.has_ended):
+                case Won(fence, winner) if (
+                    winner != attempt and fence_of(self._store.peek(key).value) != fence
+                ):
+                    pass  # an earlier registration, which was removed before the reply came
+                case Won(fence, winner) if self._removals.has(key, fence):
+                    await self._remove(key, fence, timeout_s)
+                case Won(fence, winner):
+                    self._doubts.settle(key, winner)
+                    claim = self._won(key, asked, winner, fence, session)
+                    if (
+                        again
+                        or winner == attempt
+                        or await self._update(key, self._held[key], asked, timeout_s)
+                    ):
+                        line.seen = attempt, fence
+                        return claim
+                case Replace(fence):
+                    await self._remove(key, fence, timeout_s)
+                case Gone():
+                    pass
+                case Taken(owner):
+                    line.seen = attempt, owner.fence
+                    raise NameTaken(asked.term, owner.pid, owner.fence)
+                case OfSingleton():
+                    raise SingletonConflict(
+                        f"{asked.term!r} is the name of a singleton, so the process was not registered; choose another "
+                        "name, or get the singleton with `node.singleton`"
+                    )
+
+    async def _remove(self, key: bytes, fence: int, timeout_s: float | None) -> None:
+        """Remove the record of a dead owner, if it is still there. Raises `NoQuorum`."""
+        try:
+            await self._store.txn([created_at(key, fence)], [Delete(key)], timeout_s=timeout_s)
+        except OutcomeUnknown as error:
+            raise NoQuorum(
+                "nothing was registered, because the store has not confirmed that the record of the dead owner is gone"
+            ) from error
+
+    async def _update(
+        self, key: bytes, held: Held, asked: RegistrationRequest, timeout_s: float | None
+    ) -> bool:
+        """Make sure that the store has this metadata. Returns False if the process does not own the name any more.
+
+        Raises `NotLocal` and `ClaimLost` if that ends meanwhile.
+        """
+        claim = held.claim
+        value = encode_record(self._codec, claim.pid, asked.metadata, held.attempt)
+        put = Put(key, value, claim.session_id)
+        while (known := self._store.peek(key).value) is not None and known.create_revision == claim.fence:
+            if known.value != value or held.in_doubt:
+                try:
+                    result = await self._store.txn(
+                        [unchanged(key, known.mod_revision)], [put], timeout_s=timeout_s
+                    )
+                except SessionLost:
+                    return False
+                except UNSETTLED:
+                    held.in_doubt = True
+                    raise
+                if not result.succeeded:
+                    continue
+            held.asked, held.in_doubt = asked, False
+            if self._is_dead_here(claim.pid):
+                raise NotLocal(
+                    f"{claim.pid} exited while it was being registered as {asked.term!r}", claim.pid
+                )
+            if not claim.valid():
+                raise ClaimLost(asked.term, claim.fence)
+            return True
+        return False
+
+    async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
+        async with self._turns.take(key):
+            held = self._held.get(key)
+            if held is None or held.claim.pid != pid:
+                return False
+            asked = self._kept(replace(held.asked, metadata=metadata))
+            put = Put(key, encode_record(self._codec, pid, metadata, held.attempt), held.claim.session_id)
+            try:
+                result = await self._store.txn(
+                    [unchanged(key, version), created_at(key, held.claim.fence)], [put]
+                )
+            except SessionLost:
+                return False
+            except UNSETTLED:
+                held.in_doubt = True
+                raise
+            if result.succeeded:
+                held.asked, held.in_doubt = asked, False
+            return result.succeeded
+
+    def _kept(self, asked: RegistrationRequest) -> RegistrationRequest:
+        """With a copy of the metadata, if that will be needed again as it is now."""
+        if asked.on_lost != "regain" or asked.metadata is None:
+            return asked
+        return replace(asked, metadata=self._codec.decode(self._codec.encode(asked.metadata)))
+
+    async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
+        async with self._turns.take(key, timeout_s):
+            if key in self._doubts:  # the name may belong to a process of this node
+                item = await self._store.get(key, timeout_s=timeout_s)
+                if item is not None:
+                    self._resolve_doubt(item)
+            lost, held = self._to_regain.get(key), self._held.get(key)
+            if lost is not None and (only is None or lost.claim is only):
+                self._stop_regaining(key, lost)
+            self._doubts.give_up(key)
+            if held is None or (only is not None and held.claim is not only):
+                return False
+            claim = held.claim
+            claim.leaving = True
+            try:
+                await self._store.txn([created_at(key, claim.fence)], [Delete(key)], timeout_s=timeout_s)
+            except UNSETTLED:
+                self._give_up(key, claim)
+                raise
+            except StoreError:
+                claim.leaving = False
+                if self._held.get(key) is not held:  # it was lost meanwhile
+                    self._report_lost(key, held)
+                raise
+            self._forget(key, claim)
+            return True
+
+    def claims(self) -> list[Claim]:
+        return [held.claim for held in self._held.values() if held.claim.valid()]
+
+    def claim(self, key: bytes) -> Claim | None:
+        held = self._held.get(key)
+        return held.claim if held is not None and held.claim.valid() else None
+
+    def close(self) -> None:
+        """The claims end now; the names disappear with the session."""
+        self.watchers.close()
+        self._watch.cancel()
+        self._session_watch.cancel()
+        for owner in self._owners.values():
+            self._node.unwatch(owner.monitor)
+        self._owners.clear()
+        for held in list(self._held.values()):
+            held.claim.end()
+        self._held.clear()
+
+    # Events from the store
+
+    def _seen(self, events: Sequence[Event]) -> None:
+        for event in events:
+            self._changed(event)
+            held = self._held.get(event.key)
+            if (
+                held is not None
+                and event.revision > held.claim.fence
+                and fence_of(event.now) != held.claim.fence
+            ):
+                self._lose(event.key, held)
+            if event.now is not None and event.key in self._doubts:
+                self._resolve_doubt(event.now)
+
+    def _session_changed(self, session: int, opened: bool) -> None:
+        if opened:
+            self._regain_soon()
+            return
+        self._doubts.session_ended(session)
+        lost = [held for held in self._held.values() if held.claim.session_id == session]
+        if lost:
+            log.warning(
+                "the session of %s has ended, because the node was paused, busy or cut off. Names that its processes lose: "
+                "%d. Processes that exit because of that: %d",
+                self._node.name,
+                len(lost),
+                len({held.claim.pid for held in lost if held.asked.on_lost == "exit"}),
+            )
+
+        def lose(key: bytes) -> None:
+            held = self._held.get(key)
+            if held is not None and held.claim.session_id == session:
+                self._lose(key, held)
+
+        self._backlog.add(lose, self._held)
+
+    def _lose(self, key: bytes, held: Held) -> None:
+        """The process does not own the name any more: end the claim, then notify the process."""
+        claim = held.claim
+        if self._forget(key, claim) and not claim.leaving:
+            self._report_lost(key, held)
+
+    def _report_lost(self, key: bytes, held: Held) -> None:
+        """Notify the process in the way that it requested."""
+        claim = held.claim
+        if self._is_dead_here(claim.pid):
+            return
+        if self._store.session.id == claim.session_id:
+            log.warning("the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence)
+        report_lost(self._node, self._tasks, held.asked, ClaimLost(claim.name, claim.fence))
+        if held.asked.on_lost == "regain":
+            earlier = self._to_regain.get(key)
+            if earlier is not None:  # this process has had the name since
+                self._node.exit(earlier.claim.pid, ClaimLost(claim.name, earlier.claim.fence, claim.pid))
+            self._to_regain[key] = held
+            self._regain_soon()
+
+    # Registering lost names again
+
+    def _regain_soon(self) -> None:
+        if self._to_regain and self._store.session.id and self._regainer is None:
+            self._regainer = self._tasks.start(self._regain_all())
+            self._regainer.add_done_callback(self._regained)
+
+    def _regained(self, _: "asyncio.Task[None]") -> None:
+        self._regainer = None
+        self._regain_soon()  # a session may have been opened in the meantime
+
+    async def _regain_all(self) -> None:
+        """Register the lost names again, a slice at a time, while there is a session."""
+        while self._to_regain and self._store.session.id:
+            some = list(itertools.islice(self._to_regain.items(), SLICE))
+            await asyncio.wait([self._tasks.start(self._regain(key, held)) for key, held in some])
+
+    async def _regain(self, key: bytes, held: Held) -> None:
+        if not self._turns.is_taken(key):  # otherwise the program itself registers the name, or gives it up
+            async with self._turns.take(key) as line:
+                if self._to_regain.get(key) is not held or await self._try_to_regain(key, held, line):
+                    return
+        await sleep(self._clock, RETRY_S)
+
+    async def _try_to_regain(self, key: bytes, held: Held, line: Line) -> bool:
+        """Try to register a lost name again. Returns False if that has to be retried."""
+        claim = held.claim
+        try:
+            local_cell(self._kernel, claim.pid)
+            await self._register(key, held.asked, line, again=True)
+        except (NameTaken, SingletonConflict) as taken:
+            if self._stop_regaining(key, held):
+                owner = taken.owner if isinstance(taken, NameTaken) else None
+                self._node.exit(claim.pid, ClaimLost(claim.name, claim.fence, owner))
+        except (NotLocal, StoreStopped):
+            self._stop_regaining(key, held)
+        except (EncodeError, TooLarge) as error:  # its metadata has changed since it was registered
+            log.error("cannot register the name %r again: %s", claim.name, error)
+            if self._stop_regaining(key, held):
+                self._node.exit(claim.pid, ClaimLost(claim.name, claim.fence))
+        except QuorateError as error:
+            log.info("cannot register the name %r again yet, will retry: %s", claim.name, error)
+            return False
+        return True
+
+    def _stop_regaining(self, key: bytes, held: Held) -> bool:
+        """Stop retrying. Returns False if that was done before: the name was regained, or this process was notified."""
+        if self._to_regain.get(key) is not held:
+            return False
+        del self._to_regain[key]
+        return True
+
+    # Registrations in doubt
+
+    def _doubt(self, key: bytes, doubt: Doubt[RegistrationRequest]) -> None:
+        """The outcome of this registration is unknown. If it is carried out, now or later, the store will show it."""
+        if self._store.session.id != doubt.session:
+            return
+        self._doubts.add(key, doubt)
+        item = self._store.peek(key).value
+        if item is not None:
+            self._resolve_doubt(item)
+
+    def _resolve_doubt(self, item: KeyValue) -> None:
+        entry = self.entry(item)
+        mine = (self._node.name, self._node.creation)
+        if entry is None or (entry.pid.node, entry.pid.creation) != mine:
+            return  # another node's attempt may have the same number
+        doubt = self._doubts.settle(item.key, entry.attempt)
+        if doubt is None:
+            return
+        if doubt.wanted and not self._is_dead_here(entry.pid):
+            self._hold(item.key, doubt.asked, entry.attempt, entry.fence, entry.session)
+        else:
+            self._removals.add(item.key, entry.fence, entry.session)
+
+    # Claims
+
+    def _won(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
+        held = self._held.get(key)
+        if held is not None and held.claim.fence == fence:
+            return held.claim
+        pid = asked.pid
+        if self._is_dead_here(pid):
+            self._removals.add(key, fence, session)
+            raise NotLocal(f"{pid} exited while it was being registered as {asked.term!r}", pid)
+        claim = self._hold(key, asked, attempt, fence, session)
+        if not claim.valid() or fence_of(self._store.peek(key).value) != fence:
+            self._lose(key, self._held[key])
+            raise ClaimLost(asked.term, fence)
+        return claim
+
+    def _hold(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
+        pid = asked.pid
+        before, lost = self._held.get(key), self._to_regain.get(key)
+        if before is not None:  # its loss has not been noticed yet
+            self._lose(key, before)
+            lost = self._to_regain.get(key)
+        claim = Claim(asked.term, pid, fence, self._store.session, session, key)
+        if lost is not None and lost.claim.pid == pid:
+            del self._to_regain[key]
+            self._node.send(pid, ClaimRegained(claim.name, fence, claim))
+        self._held[key] = Held(claim, asked, attempt)
+        owner = self._owners.get(pid)
+        if owner is None:
+            owner = self._owners[pid] = Owner(self._node.watch(pid, self._process_down))
+        owner.keys[key] = None
+        return claim
+
+    def _forget(self, key: bytes, claim: Claim) -> bool:
+        """End a claim. Returns False if it had ended before."""
+        held = self._held.get(key)
+        if held is not None and held.claim is claim:
+            del self._held[key]
+            owner = self._owners.get(claim.pid)
+            if owner is not None:
+                owner.keys.pop(key, None)
+                if not owner.keys:
+                    self._node.unwatch(owner.monitor)
+                    del self._owners[claim.pid]
+        return claim.end()
+
+    def _give_up(self, key: bytes, claim: Claim) -> None:
+        """End a claim. The name is removed as soon as the store responds."""
+        if self._forget(key, claim):
+            self._removals.add(key, claim.fence, claim.session_id)
+
+    # Processes
+
+    def _is_dead_here(self, pid: Pid) -> bool:
+        here = pid.node == self._node.name and pid.creation == self._node.creation
+        return here and self._kernel.find(pid) is None
+
+    def _process_down(self, down: Down) -> None:
+        def give_up(key: bytes) -> None:
+            held = self._held.get(key)
+            if held is not None and held.claim.pid == down.pid:
+                self._give_up(key, held.claim)
+
+        owner = self._owners.pop(down.pid, None)
+        if owner is not None:
+            self._backlog.add(give_up, owner.keys)
+
+    # Internal
+
+    async def _session_id(self, timeout_s: float | None) -> int:
+        return await session_id(self._store, self._node, timeout_s)
