@@ -8,7 +8,19 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from . import actors, cluster, failover, hashing, linear, members, pauses, raft_core, simulation, singletons
+from . import (
+    actors,
+    cluster,
+    failover,
+    hashing,
+    linear,
+    members,
+    pauses,
+    raft_core,
+    registry,
+    simulation,
+    singletons,
+)
 from .links import comparison as links
 from .table import Row, as_json, show
 
@@ -17,7 +29,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "links": links.run,
     "raft-core": raft_core.run,
     "pauses": pauses.run,
-    "registry": cluster.registry,
+    "registry": registry.run,
     "failover": cluster.failover,
     "watchdog": failover.run,
     "singletons": singletons.run,

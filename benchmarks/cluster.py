@@ -1,4 +1,4 @@
-"""Three nodes in three processes, with logs on disk: registrations, look-ups, and the time without a leader."""
+"""Three nodes in three processes, with logs on disk: the cluster of `registry.py`, and the time without a leader."""
 
 import asyncio
 import importlib.util
@@ -10,19 +10,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Self
 
-from . import erlang, etcd
+from . import etcd
 from .table import Row, measured
 
-ROUNDS = 5
 FAILOVER_ROUNDS = 10
 PEER_FAILOVER_ROUNDS = 5
-TITLES = {
-    "register_1": "register, 1 client",
-    "register_64": "register, 64 clients",
-    "register_256": "register, 256 clients",
-    "whereis_100": "look-up, linearizable, 100 clients",
-    "peek": "look-up, local",
-}
 
 
 class Child:
@@ -40,10 +32,10 @@ class Child:
         answer: dict[str, Any] = json.loads(text)
         return answer
 
-    async def ask(self, op: str, clients: int = 1, each: int = 1) -> Any:
+    async def ask(self, op: str, *args: object) -> Any:
+        """Call a method of `Bench`."""
         assert self.process.stdin is not None
-        request = json.dumps({"op": op, "clients": clients, "each": each})
-        self.process.stdin.write(request.encode() + b"\n")
+        self.process.stdin.write(json.dumps([op, *args]).encode() + b"\n")
         return (await self.line())["result"]
 
 
@@ -85,44 +77,6 @@ class Cluster:
                 if (await child.ask("status"))["store"]["role"] == "leader":
                     return i
             await asyncio.sleep(0.02)
-
-
-async def registry_rows() -> list[Row]:
-    """Return Quorate's figures on each store, and those of the other systems."""
-    found = _rows("quorate", await _figures("raft"), "3 processes, durable")
-    if importlib.util.find_spec("pysyncobj") is not None:
-        found += _rows("quorate, store pysyncobj", await _figures("pysyncobj"), "3 processes, durable")
-    if etcd.installed():
-        with TemporaryDirectory() as folder:
-            async with etcd.Etcd(Path(folder)) as members:
-                figures = await _figures(members.address)
-        found += _rows("quorate, store etcd", figures, "3 processes, 3 members of etcd")
-    if erlang.installed():
-        found += _rows("Erlang global", await erlang.global_figures(ROUNDS), "3 nodes, not durable")
-    if etcd.installed():
-        with TemporaryDirectory() as folder:
-            found += _rows("etcd", await etcd.figures(Path(folder), ROUNDS), "3 members, Python client aetcd")
-    return found
-
-
-async def _figures(store: str) -> dict[str, list[float]]:
-    """Operations per second. The requests go to a node that does not lead."""
-    rows: dict[str, list[float]] = {name: [] for name in TITLES}
-    with TemporaryDirectory() as folder:
-        async with Cluster(Path(folder), "lan", store) as cluster:
-            asked = cluster.children[(await cluster.leader() + 1) % 3]
-            await asked.ask("register", 1, 50)
-            for _ in range(ROUNDS):
-                rows["register_1"].append(300 / await asked.ask("register", 1, 300))
-                rows["register_64"].append(64 * 40 / await asked.ask("register", 64, 40))
-                rows["register_256"].append(256 * 10 / await asked.ask("register", 256, 10))
-                rows["whereis_100"].append(100 * 200 / await asked.ask("whereis", 100, 200))
-                rows["peek"].append(200_000 / await asked.ask("peek", 1, 200_000))
-    return rows
-
-
-def _rows(system: str, figures: dict[str, list[float]], note: str) -> list[Row]:
-    return [measured(TITLES[key], system, "per s", rounds, note) for key, rounds in figures.items()]
 
 
 async def failover_seconds(preset: str, rounds: int, store: str = "raft") -> list[float]:
@@ -177,10 +131,6 @@ async def failover_rows() -> list[Row]:
             seconds = await etcd.failover(Path(folder), PEER_FAILOVER_ROUNDS)
             rows.append(measured("leader killed → next write", "etcd", "s", seconds, "default timeouts"))
     return rows
-
-
-def registry() -> list[Row]:
-    return asyncio.run(registry_rows())
 
 
 def failover() -> list[Row]:

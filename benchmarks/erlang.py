@@ -55,6 +55,41 @@ main(Rounds, Calls, Count) ->
 """
 
 
+GROUPS = r"""
+-module(room).
+-export([main/3, listen/2, start/1]).
+wait(Node) -> case net_adm:ping(Node) of pong -> ok; pang -> timer:sleep(50), wait(Node) end.
+idle() -> receive stop -> ok end.
+seconds(F) -> element(1, timer:tc(F)) / 1.0e6.
+until(F) -> case F() of true -> ok; false -> erlang:yield(), until(F) end.
+has(Node, Group) -> until(fun() -> erpc:call(Node, pg, get_members, [Group]) =/= [] end).
+show(Key, Values) -> io_lib:format("\"~s\":~w", [Key, Values]).
+start(Count) ->
+  Counter = spawn(fun() -> tally(Count, Count) end),
+  [pg:join(news, spawn(room, listen, [Counter, 0])) || _ <- lists:seq(1, Count)].
+listen(Counter, N) -> receive {last, To} -> Counter ! To, listen(Counter, 0); _ -> listen(Counter, N + 1) end.
+tally(Count, Left) -> receive To when Left =:= 1 -> To ! heard, tally(Count, Count); _ -> tally(Count, Left - 1) end.
+publish(N) ->
+  [[P ! M || P <- pg:get_members(news)] || M <- lists:seq(2, N) ++ [{last, self()}]],
+  [receive heard -> ok end || _ <- "abc"].
+join(Peers, Tag, N) ->
+  Pids = [{I, spawn(fun idle/0)} || I <- lists:seq(1, N)],
+  seconds(fun() -> [pg:join({Tag, I}, P) || {I, P} <- Pids], [has(Node, {Tag, N}) || Node <- Peers] end).
+main(Rounds, Subscribers, Messages) ->
+  Peers = ['b@127.0.0.1', 'c@127.0.0.1'], lists:foreach(fun wait/1, Peers), Each = lists:seq(1, Rounds),
+  [erpc:call(Node, pg, start, [pg]) || Node <- [node() | Peers]], join(Peers, warm, 10),
+  Seen = [1000 * join(Peers, {seen, R}, 1) || R <- lists:seq(1, 21)],
+  Joins = [20000 / join(Peers, R, 20000) || R <- Each],
+  Peeks = [500000 / seconds(fun() -> [pg:get_members({warm, 1}) || _ <- lists:seq(1, 500000)] end) || _ <- Each],
+  [erpc:call(Node, room, start, [Subscribers]) || Node <- [node() | Peers]],
+  until(fun() -> length(pg:get_members(news)) =:= 3 * Subscribers end),
+  One = [1000 * seconds(fun() -> publish(1) end) || _ <- Each],
+  Many = [3 * Subscribers * Messages / seconds(fun() -> publish(Messages) end) || _ <- Each],
+  Shown = [show(register_1, Joins), show(peek, Peeks), show(seen, Seen), show(publish_1, One), show(publish, Many)],
+  io:format("{~s}~n", [lists:join(",", Shown)]), halt().
+"""
+
+
 def installed() -> bool:
     return shutil.which("erl") is not None
 
@@ -67,6 +102,11 @@ async def global_figures(rounds: int) -> dict[str, list[float]]:
 async def server_figures(rounds: int, calls: int, count: int) -> dict[str, list[float]]:
     """Return the figures of `singletons.py` for servers with global names. The `count` servers start one after another."""
     return await module_figures("cell", SERVERS, f"cell:main({rounds}, {calls}, {count}).")
+
+
+async def pg_figures(rounds: int, subscribers: int, messages: int) -> dict[str, list[float]]:
+    """Return the figures of `registry.py` for `pg`, with so many subscribers on each node. A name is a group of one."""
+    return await module_figures("room", GROUPS, f"room:main({rounds}, {subscribers}, {messages}).")
 
 
 async def module_figures(module: str, source: str, program: str, peers: str = "bc") -> dict[str, list[float]]:

@@ -8,8 +8,11 @@ import signal
 import socket
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
+
+BULK = 120  # keys in a transaction; etcd allows 128
 
 
 def installed() -> bool:
@@ -102,6 +105,26 @@ async def create_if_absent(client: Any, key: bytes) -> None:
     assert succeeded
 
 
+async def create_many(client: Any, prefix: bytes, worker: int, number: int) -> None:
+    """Create `BULK` keys in one transaction."""
+    keys = [b"%sbulk/%d-%d-%d" % (prefix, worker, number, index) for index in range(BULK)]
+    succeeded, _ = await client.transaction(
+        compare=[client.transactions.version(key) == 0 for key in keys],
+        success=[client.transactions.put(key, b"owner") for key in keys],
+        failure=[],
+    )
+    assert succeeded
+
+
+async def seen_s(etcd: Etcd, client: Any, key: bytes) -> float:
+    """Return the seconds from the beginning of a registration until watches on the other two members have reported it."""
+    async with etcd.client(1) as second, etcd.client(2) as third:
+        watches = [await other.watch(key) for other in (second, third)]
+        started = time.perf_counter()
+        await asyncio.gather(create_if_absent(client, key), *(anext(aiter(watch)) for watch in watches))
+        return time.perf_counter() - started
+
+
 async def rate(clients: int, each: int, operation: Callable[[int, int], Awaitable[object]]) -> float:
     """Return the operations per second of `clients` concurrent clients that do `each` operations in sequence."""
 
@@ -117,7 +140,7 @@ async def rate(clients: int, each: int, operation: Callable[[int, int], Awaitabl
 async def figures(folder: Path, rounds: int) -> dict[str, list[float]]:
     """Return the operations per second for each round. Any member may get the requests."""
     found: dict[str, list[float]] = {
-        name: [] for name in ("register_1", "register_64", "register_256", "whereis_100", "peek")
+        name: [] for name in ("register_1", "register_64", "bulk_1", "whereis_100", "peek", "seen")
     }
     async with Etcd(folder) as etcd, etcd.client() as client:
         for number in range(rounds):
@@ -131,7 +154,8 @@ async def figures(folder: Path, rounds: int) -> dict[str, list[float]]:
 
             found["register_1"].append(await rate(1, 200, alone))
             found["register_64"].append(await rate(64, 20, register))
-            found["register_256"].append(await rate(256, 10, lambda c, n: register(c, 100 + n)))
+            found["bulk_1"].append(BULK * await rate(8, 20, partial(create_many, client, prefix)))
+            found["seen"].append(1000 * await seen_s(etcd, client, prefix + b"watched"))
             found["whereis_100"].append(await rate(100, 20, lambda c, n: client.get(b"ready")))
             found["peek"].append(await rate(1, 300, lambda c, n: client.get(b"ready", serializable=True)))
     return found

@@ -20,7 +20,8 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
-from quorate.registry import Name, Singleton
+from quorate.registry import Name, Singleton, Topic
+from quorate.registry.groups.topic import GroupName
 
 from .loop import loop_factory
 from .node import Node
@@ -155,6 +156,19 @@ class SyncClient:
         """Find the process with a registered name. See `Registry.whereis`."""
         ref = self.run(self.node.registry.whereis(name))
         return None if ref is None else SyncRef(self, ref)
+
+    def named(self, name: Name[S]) -> SyncRef[S]:
+        """Return a reference that follows the owner of a name. See `Registry.named`."""
+        return SyncRef(self, self.node.named(name))
+
+    def publish(self, group: Topic[R] | GroupName, message: R) -> int:
+        """Send a message to the present members of a group. Returns their number. See `Groups.publish_patiently`."""
+
+        async def publish() -> int:
+            await self.node.groups.sync()
+            return await self.node.groups.publish_patiently(group, message)
+
+        return self.run(publish())
 
 
 class Connection:

@@ -498,7 +498,8 @@ class Node(ProcessNode):
         # The links log their problems themselves.
         why = partial(self._why_not_ready, briefly=True)
         self._outage = Outage(self.name, runtime.clock, self._store.session, why)
-        self._registry = Registry(self, self._store, listed=self.listed and not self._hidden)
+        listed = self.listed and not self._hidden
+        self._registry = Registry(self, self._store, listed=listed, contacts=self._setup.contacts)
         if self._on_voters:
             database = self._database_on(self._data_dir.disk) if self._data_dir is not None else None
             self._states = VoterStates(replicas_of(self, self._store), database)
@@ -508,7 +509,7 @@ class Node(ProcessNode):
             disk=runtime.disk if self._data_dir is not None else None,
             weight=self._weight,
             labels=self._labels,
-            listed=self.listed and not self._hidden,
+            listed=listed,
             states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )

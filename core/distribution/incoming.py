@@ -203,7 +203,9 @@ class Incoming:
         try:
             if cell is None:  # it may be for a service of the node, such as the start of a task
                 with kernel.quota.charging(peer.name):
-                    kernel.request(name or Pid(kernel.name, creation, to), request)
+                    # A call to the node itself that was made before the link has no creation.
+                    target = Pid(kernel.name, creation, to) if creation or to else kernel.pid
+                    kernel.request(name or target, request)
                 return
             if chain and type(plain_chain[0]) is not int:
                 check_cycle(chain, cell.pid)

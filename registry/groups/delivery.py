@@ -5,20 +5,23 @@ bound: a message for which there is no room is dropped, and the members that mis
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import ClassVar, Literal
 
-from quorate.core import Busy, Cell, DecodeError, Pid, ProcessNode, Request, WhenFull, node_itself
+from quorate.core import Busy, Cell, DecodeError, Pid, ProcessNode, Request, TooLarge, WhenFull, node_itself
 from quorate.registry.records.keys import decode_name
+from quorate.registry.tasks import BackgroundTasks
 
 from .group_machine import Row, Rows
 from .replicator import Replicator
 
 PUBLISH, LOAD = "groups.publish", "groups.load"  # the calls between nodes
 QUEUE_LIMIT = 10_000  # messages to one group that wait to be put into the mailboxes of this node
+QUEUE_LIMIT_BYTES = 64 * 1024 * 1024  # of those that have come from other nodes
 SAMPLE = 1000  # members whose loads are compared on one node
 
 WhenBehind = Literal["drop", "exit"]
@@ -43,6 +46,9 @@ class Receiver:
     backlog: int
     when_behind: WhenBehind
     method: str = ""
+    next_number: int = (
+        0  # of the group's messages on this node: the first one that it has neither got nor missed
+    )
     missed: int = 0
     left: bool = False
 
@@ -69,10 +75,11 @@ class Receiver:
 @dataclass(slots=True, eq=False)
 class _LocalGroup:
     by_serial: dict[int, Receiver] = field(default_factory=dict)
-    receivers: tuple[Receiver, ...] = ()  # the same, shared by the queued messages; empty if outdated
-    # Each message with its receivers, the serial of an excluded one, and how many messages before it were dropped.
-    queue: deque[tuple[object, tuple[Receiver, ...], int, int]] = field(default_factory=deque)
-    dropped: int = 0
+    receivers: tuple[Receiver, ...] = ()  # the same; empty if outdated
+    # Each message with its number, its size and the serial of an excluded member. Dropped messages leave gaps in the numbers.
+    queue: deque[tuple[object, int, int, int]] = field(default_factory=deque)
+    next_number: int = 0
+    size_bytes: int = 0
 
     def all(self) -> tuple[Receiver, ...]:
         self.receivers = self.receivers or tuple(self.by_serial.values())
@@ -82,14 +89,13 @@ class _LocalGroup:
 class Delivery:
     """See the module. Each node has one."""
 
-    def __init__(self, node: ProcessNode, replicator: Replicator) -> None:
+    def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
         self._kernel = node.kernel
         self._entropy = node.runtime.entropy
         self._replicator = replicator
+        self._tasks = tasks
         self._groups: dict[bytes, _LocalGroup] = {}
-        self._unsent: dict[
-            Rows, dict[bytes, int]
-        ] = {}  # by node and group: dropped since the last one was sent
+        self._unreported: dict[str, Counter[bytes]] = {}  # dropped messages, by node and group
         replicator.listeners.append(self)
         self._kernel.services[PUBLISH] = self._serve_publish
         self._kernel.services[LOAD] = self._serve_load
@@ -97,12 +103,10 @@ class Delivery:
     def add(self, key: bytes, receiver: Receiver) -> None:
         """Deliver to this member from now on, until its row is removed. If it has joined before, its options are replaced."""
         group = self._groups.get(key) or self._groups.setdefault(key, _LocalGroup())
+        receiver.next_number = group.next_number
         known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
-        known.backlog, known.when_behind, known.method = (
-            receiver.backlog,
-            receiver.when_behind,
-            receiver.method,
-        )
+        known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
+        known.method = receiver.method or known.method
         group.receivers = ()
 
     def publish(self, key: bytes, message: object, exclude: Pid | None) -> int:
@@ -144,66 +148,91 @@ class Delivery:
             count = len(members) - (serial in members)
             if not count:
                 return 0
-            sent = self._queue(key, message, serial) if rows is own else self._send(rows, key, data, serial)
+            try:
+                sent = (
+                    self._queue(key, message, 0, serial)
+                    if rows is own
+                    else self._send(rows.node, key, data, serial)
+                )
+            except TooLarge:  # for this link; other nodes may have got it
+                self._drop(rows, key, "it is too large for the link")
+                return 0
             return count if sent else None
 
         return [(rows, partial(send, rows)) for rows in origins]
 
-    def _send(self, to: Rows, key: bytes, data: bytes, exclude: int) -> bool:
-        unsent = self._unsent.get(to, {})
-        request = Request(PUBLISH, (key, data, exclude, unsent.get(key, 0)), {}, None)
+    def _send(self, to: str, key: bytes, data: bytes, exclude: int) -> bool:
+        """Send a message (b"": none), and the number of dropped ones before it. Returns False if there is no room."""
+        unreported = self._unreported.get(to)
+        request = Request(PUBLISH, (key, data, exclude, unreported[key] if unreported else 0), {}, None)
         try:
-            self._kernel.remote.request(node_itself(to.node), request, WhenFull.REFUSE)
+            self._kernel.remote.request(node_itself(to), request, WhenFull.REFUSE)
         except Busy:
             return False
-        unsent.pop(key, None)
+        if unreported:
+            unreported.pop(key, None)
         return True
 
-    def _drop(self, to: Rows, key: bytes) -> None:
-        """There was no room for a message to the members on this node."""
+    def _drop(self, to: Rows, key: bytes, why: str = "too many wait for them") -> None:
+        """The members on a node miss a message."""
         if to is self._replicator.own:
-            self._groups[key].dropped += 1
+            self._groups[key].next_number += 1
         else:
-            unsent = self._unsent.setdefault(to, {})
-            unsent[key] = unsent.get(key, 0) + 1
+            if to.node not in self._unreported:
+                self._unreported[to.node] = Counter()
+                self._tasks.start(self._report_drops(to))
+            self._unreported[to.node][key] += 1
         self._kernel.limited_log.warning(
-            "the members of the group %r on %s miss a published message, because too many wait for them",
+            "the members of the group %r on %s miss a published message, because %.1000s",
             decode_name(key),
             to.node,
+            why,
         )
+
+    async def _report_drops(self, to: Rows) -> None:
+        """Tell a node of dropped messages as soon as there is room, so that members that join later are not told of them."""
+        unreported = self._unreported[to.node]
+        while unreported and to in self._replicator.visible:
+            await self._kernel.remote.drained(Pid(to.node, to.creation, 0))
+            for key in list(islice(unreported, 100)):
+                self._send(to.node, key, b"", 0)
+        del self._unreported[to.node]
 
     def _serve_publish(self, request: Request) -> None:
         match request.args:
             case (bytes(key), bytes(data), int(exclude), int(dropped), *_) if key in self._groups:
-                self._groups[key].dropped += dropped
+                self._groups[key].next_number += max(0, dropped)
                 try:
-                    if not self._queue(key, self._kernel.codec.decode(data), exclude):
+                    if data and not self._queue(key, self._kernel.codec.decode(data), len(data), exclude):
                         self._drop(self._replicator.own, key)
                 except DecodeError as error:
-                    self._groups[key].dropped += 1
-                    self._kernel.limited_log.warning(
-                        "a published message was dropped because it cannot be decoded: %.1000s", error
-                    )
+                    self._drop(self._replicator.own, key, f"it cannot be decoded: {error}")
 
-    def _queue(self, key: bytes, message: object, exclude: int) -> bool:
+    def _queue(self, key: bytes, message: object, size_bytes: int, exclude: int) -> bool:
         group = self._groups[key]
-        if len(group.queue) >= QUEUE_LIMIT:
+        if len(group.queue) >= QUEUE_LIMIT or group.size_bytes >= QUEUE_LIMIT_BYTES:
             return False
-        group.queue.append((message, group.all(), exclude, group.dropped))
-        group.dropped = 0
+        group.queue.append((message, group.next_number, size_bytes, exclude))
+        group.next_number += 1
+        group.size_bytes += size_bytes
         if len(group.queue) == 1:
             self._kernel.in_slices(self._deliver(group))
         return True
 
     def _deliver(self, group: _LocalGroup) -> Iterator[None]:
         while group.queue:
-            message, receivers, exclude, dropped = group.queue[0]
-            for receiver in receivers:
-                receiver.missed += dropped
-                if not receiver.left and receiver.cell.pid.serial != exclude:
-                    receiver.deliver(message)
+            message, number, size_bytes, exclude = group.queue[0]
+            for receiver in group.all():
+                if (
+                    receiver.next_number <= number and not receiver.left
+                ):  # otherwise it was no member then, or is none now
+                    receiver.missed += number - receiver.next_number
+                    receiver.next_number = number + 1
+                    if receiver.cell.pid.serial != exclude:
+                        receiver.deliver(message)
                 yield
             group.queue.popleft()
+            group.size_bytes -= size_bytes
 
     def _serve_load(self, request: Request) -> None:
         """Reply with the lowest load among the members on this node, and a member that has it. None if there are none."""
@@ -223,13 +252,9 @@ class Delivery:
             for row in rows:
                 if not row.generation and not origin.has(row):
                     self._remove(row)
-        elif unsent := self._unsent.get(origin):
-            for row in rows:
-                if row.key not in origin.groups:
-                    unsent.pop(row.key, None)
 
     def visibility_changed(self, origin: Rows) -> None:
-        self._unsent.pop(origin, None)
+        pass
 
     def _remove(self, row: Row) -> None:
         group = self._groups[row.key]

@@ -58,14 +58,18 @@ class Cursor(NamedTuple):
 class Page(NamedTuple):
     """The changes up to `cursor`: first the ids of `removed` rows, then new and changed `rows`.
 
-    A page that is `first` begins a new copy. One that is `complete` has the last change.
+    A page that is `first` begins a new copy. `end` is the cursor of a copy that was up to date when the page was made.
     """
 
     cursor: Cursor
+    end: Cursor
     first: bool
-    complete: bool
     removed: list[int]
     rows: list[Row]
+
+    @property
+    def complete(self) -> bool:
+        return self.cursor == self.end
 
 
 class Rows:
@@ -169,8 +173,7 @@ class OwnRows(Rows):
                         break
             if not self._revisions or revision >= self._revisions[-1]:
                 revision = end.revision
-        cursor = Cursor(self.creation, revision, removals)
-        return Page(cursor, first, cursor == end, removed, rows)
+        return Page(Cursor(self.creation, revision, removals), end, first, removed, rows)
 
     def _append(self, row: Row) -> Row:
         self._revision = row.revision
@@ -236,25 +239,26 @@ def encode_page(page: Page) -> bytes:
         )
         for row in page.rows
     ]
-    return pack([*page.cursor, page.first, page.complete, page.removed, rows])
+    return pack([*page.cursor, page.end.revision, page.end.removals, page.first, page.removed, rows])
 
 
 def decode_page(node: str, data: object) -> Page:
     """Decode a page from `node`. Raises `DecodeError`."""
     match unpack(data, use_list=False) if isinstance(data, bytes) else None:
         case (
-            int(creation),
-            int(revision),
-            int(removals),
+            creation,
+            revision,
+            removals,
+            last_revision,
+            last_removals,
             bool(first),
-            bool(complete),
             [*removed],
             [*rows],
             *_,
         ):
-            if all(type(number) is int for number in removed):
-                decoded = [_decode_row(node, creation, row) for row in rows]
-                return Page(Cursor(creation, revision, removals), first, complete, removed, decoded)
+            cursor, end = Cursor(creation, revision, removals), Cursor(creation, last_revision, last_removals)
+            if all(type(number) is int for number in (*cursor, *end, *removed)):
+                return Page(cursor, end, first, removed, [_decode_row(node, creation, row) for row in rows])
     raise DecodeError("invalid page of groups")
 
 

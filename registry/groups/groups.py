@@ -10,6 +10,7 @@ a partition go on, each with its own members. A group exists while it has member
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
@@ -18,6 +19,7 @@ from typing import Any, Self, TypeVar, TypeVarTuple, get_args, overload
 
 from quorate.core import (
     ConfigError,
+    DecodeError,
     GenServer,
     NodeResults,
     Pid,
@@ -31,6 +33,7 @@ from quorate.core import (
 from quorate.hashing import hash64
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import decode_name, encode_name, encode_prefix, qualified, unqualified
+from quorate.registry.tasks import BackgroundTasks
 
 from .changes import Changes, Snapshot, Watchers
 from .delivery import LOAD, Delivery, Receiver, WhenBehind
@@ -87,11 +90,11 @@ class _Watched:
 class Groups:
     """The groups of a cluster, as one node sees them. A group's name is a `Topic`, or any term that can be a name."""
 
-    def __init__(self, node: ProcessNode, replicator: Replicator) -> None:
+    def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
         self._node = node
         self._kernel = node.kernel
         self._replicator = replicator
-        self._delivery = Delivery(node, replicator)
+        self._delivery = Delivery(node, replicator, tasks)
         self._watched = _Watched(replicator)
         self._namespace = ""
 
@@ -116,7 +119,7 @@ class Groups:
         backlog: int = BACKLOG,
         when_behind: WhenBehind = "drop",
     ) -> None:
-        """Add a process of this node to a group, until it leaves or exits. Joining again replaces the options.
+        """Add a process of this node to a group, until it leaves or exits. Joining again replaces the metadata and the options.
 
         Published messages go into its mailbox, unless `backlog` messages wait there. Then, with `when_behind="drop"`, they are
         dropped, and the process gets `Missed` before the next one. With `"exit"`, it exits with the reason "mailbox_full".
@@ -169,7 +172,8 @@ class Groups:
         keys = chain.from_iterable([list(rows.groups) for rows in self._replicator.visible])
         for count, key in enumerate(keys, 1):
             if key.startswith(head):
-                found[key] = unqualified(self._namespace, decode_name(key))
+                with suppress(DecodeError):  # from a faulty peer
+                    found[key] = unqualified(self._namespace, decode_name(key))
             if count % NAMES_SLICE == 0:
                 await asyncio.sleep(0)
         return [found[key] for key in sorted(found)]
@@ -308,12 +312,15 @@ class Groups:
             at_once=SLICE,
         )
         random = self._node.runtime.entropy.random
-        # Among nodes with equal loads, each wins in proportion to its members.
-        offers = [
-            (answer[0], -(random() ** (1 / sizes[node])), answer[1])
-            for node, answer in answers.values.items()
-            if answer is not None
-        ]
+        offers = []
+        for node, answer in answers.values.items():
+            match answer:
+                case [
+                    int(load),
+                    Pid() as pid,
+                    *_,
+                ]:  # among nodes with equal loads, each wins in proportion to its members
+                    offers.append((load, -(random() ** (1 / sizes[node])), pid))
         return Ref(self._kernel, min(offers)[2]) if offers else self.pick(group)
 
     # Internal

@@ -1,15 +1,17 @@
 """Keeps this node's rows, and copies of the rows of other nodes: the shell around `group_machine.py`.
 
-For each peer, a task calls it with the cursor of its copy. The peer replies with the next page as soon as it has one. So one
-page is under way at a time, a slow node delays no other, and the pending call keeps the link open.
+For each peer, a task calls it with the cursor of its copy. The peer replies with the next pages as soon as it has some. So one
+reply is under way at a time, a slow node delays no other, and the pending call keeps the link open.
 
 A node that has used groups or available names follows all members of the cluster, and all nodes that it is linked with. A
 member that has not follows only the nodes that follow it. If no node uses them, nothing is sent.
 
-A copy is visible from its first complete page until the link is lost. Then it is kept for `KEEP_S`, for a quick return.
+A copy is visible from when it has all changes that were made before the link, until the link is lost. Then it is kept for
+`KEEP_S`, for a quick return.
 """
 
 import asyncio
+import math
 from bisect import insort
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -17,8 +19,9 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, Protocol
 
-from quorate.consensus import Event, Store, Watch
+from quorate.consensus import Event, Store, StoreError, StoreStopped, Watch
 from quorate.core import (
+    Busy,
     DecodeError,
     Down,
     MonitorRef,
@@ -28,8 +31,10 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     Request,
+    ResultLost,
     TooLarge,
     node_itself,
+    sleep,
     timeout,
 )
 from quorate.registry.backlog import Backlog
@@ -37,10 +42,12 @@ from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import member_key
 from quorate.registry.tasks import BackgroundTasks
 
-from .group_machine import Copy, Cursor, OwnRows, Row, RowId, Rows, decode_page, encode_page
+from .group_machine import Copy, Cursor, OwnRows, Page, Row, RowId, Rows, decode_page, encode_page
 
 CHANGES, CURSOR = "groups.changes", "groups.cursor"  # the calls between nodes
 RETRY_S = 0.5  # before a peer is called again after a failure
+PAUSE_S = 0.05  # before a peer is called again that had no news, or whose send queue was full
+PAGES = 32  # in one reply: about 1 MiB
 KEEP_S = 120.0  # for the rows of a node that cannot be reached
 PATIENCE_S = 0.5  # of `refresh`
 SLICE = 500  # rows removed in one turn of the loop
@@ -64,11 +71,12 @@ class _Peer:
     name: str
     copy: Copy | None = None
     visible: bool = False
+    goal: Cursor | None = None  # from which on the copy is visible
     seen_at: float = 0.0  # when it was last visible
     failures: int = 0  # of calls, in all
     late: bool = False  # it has not answered a barrier in time, nor since
     barrier: "asyncio.Future[bool] | None" = None  # the next one, which has not been sent
-    in_barrier: bool = False
+    sent_barrier: "asyncio.Future[bool] | None" = None
     wake: asyncio.Event = field(default_factory=asyncio.Event)  # there is a reason to call it again now
     progress: asyncio.Event = field(default_factory=asyncio.Event)  # a call has ended
 
@@ -80,9 +88,20 @@ class _Process:
 
 
 class Replicator:
-    """See the module. `listed`: whether this node is a member, and not a client or a hidden node."""
+    """See the module. `listed`: whether this node is a member, and not a client or a hidden node.
 
-    def __init__(self, node: ProcessNode, store: Store, tasks: BackgroundTasks, *, listed: bool) -> None:
+    `contacts` are the nodes through which it finds its cluster.
+    """
+
+    def __init__(
+        self,
+        node: ProcessNode,
+        store: Store,
+        tasks: BackgroundTasks,
+        *,
+        listed: bool,
+        contacts: Sequence[str],
+    ) -> None:
         self.own = OwnRows(node.name, node.creation)
         self.visible: list[Rows] = [self.own]  # sorted by node
         self.listeners: list[Listener] = []
@@ -93,6 +112,9 @@ class Replicator:
         self._store = store
         self._tasks = tasks
         self._listed = listed
+        self._contacts = contacts
+        self._knows_members = False
+        self._closed = False
         self._peers: dict[str, _Peer] = {}
         self._processes: dict[int, _Process] = {}  # that have rows, by serial
         self._waiting: dict[str, tuple[Cursor, Request]] = {}  # calls of peers that are up to date
@@ -105,10 +127,10 @@ class Replicator:
 
     def use(self) -> None:
         """Follow all other nodes from now on."""
-        if self._members is None:
+        if self._members is None and not self._closed:
             self._members = self._store.watch(MEMBERS, self._members_changed)
             self._follow_members(item.key for item in self._store.peek_range(MEMBERS).value)
-            for name in self._node.nodes():
+            for name in (*self._node.nodes(), *self._contacts):
                 self._follow(name)
 
     def copies(self) -> list[Copy]:
@@ -119,6 +141,15 @@ class Replicator:
         self._links.cancel()
         if self._members is not None:
             self._members.cancel()
+        self._closed = True
+        self.visible[:] = [self.own]
+        for cursor, request in self._waiting.values():  # the processes have exited
+            request.reply([encode_page(self.own.page(cursor))])
+        self._waiting.clear()
+        for peer in self._peers.values():
+            for barrier in (peer.barrier, peer.sent_barrier):
+                if barrier is not None and not barrier.done():
+                    barrier.set_result(False)
 
     # The rows of this node
 
@@ -190,19 +221,33 @@ class Replicator:
                 raise DecodeError("invalid request for the changes of groups")
         if self._listed or self._members is not None:
             self._follow(name)
+        if (earlier := self._waiting.pop(name, None)) is not None:  # its caller may still wait
+            self._tasks.start(self._answer(earlier[0], [earlier[1]]))
         if wait and cursor == self.own.cursor and self._node.is_linked(name):
             self._waiting[name] = cursor, request
         else:
-            request.reply(encode_page(self.own.page(cursor)))
+            self._tasks.start(self._answer(cursor, [request]))
 
     async def _answer_waiting(self) -> None:
         self._answer_due = False
-        waiting, self._waiting = self._waiting, {}
-        pages: dict[Cursor, bytes] = {}
-        for cursor, request in waiting.values():
-            if cursor not in pages:
-                pages[cursor] = encode_page(self.own.page(cursor))
-            request.reply(pages[cursor])
+        by_cursor: dict[Cursor, list[Request]] = {}
+        for name, (cursor, request) in list(self._waiting.items()):
+            if cursor != self.own.cursor:
+                by_cursor.setdefault(cursor, []).append(request)
+                del self._waiting[name]
+        for cursor, requests in by_cursor.items():
+            await self._answer(cursor, requests)
+
+    async def _answer(self, cursor: Cursor, requests: list[Request]) -> None:
+        """Reply with the pages after a cursor. One is made in each turn of the loop."""
+        page = self.own.page(cursor)
+        pages = [encode_page(page)]
+        while not page.complete and len(pages) < PAGES:
+            await asyncio.sleep(0)
+            page = self.own.page(page.cursor)
+            pages.append(encode_page(page))
+        for request in requests:
+            request.reply(pages)
 
     # Following other nodes
 
@@ -222,7 +267,7 @@ class Replicator:
     def _follow(self, name: str) -> None:
         if name in self._peers:
             self._peers[name].wake.set()
-        elif name != self._node.name:
+        elif name != self._node.name and not self._closed:
             self._peers[name] = peer = _Peer(name)
             self._tasks.start(self._copy_rows(peer))
 
@@ -231,44 +276,64 @@ class Replicator:
         while True:
             peer.wake.clear()
             try:
-                await self._copy_page(peer)
+                if not await self._copy_pages(peer):
+                    await sleep(self._clock, PAUSE_S)
+            except (Busy, ResultLost):  # a send queue is full, but the link works
+                await sleep(self._clock, PAUSE_S)
             except QuorateError as error:
                 if isinstance(error, DecodeError):
                     self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
                 peer.failures += 1
                 self._set_visible(peer, False)
                 peer.progress.set()
-                if peer.copy is not None and (
-                    peer.copy.is_empty() or self._clock.monotonic() > peer.seen_at + KEEP_S
-                ):
-                    peer.copy = None
-                if not self._expects(peer):
+                if not await self._wait_to_retry(peer):
                     del self._peers[peer.name]
                     return
-                with suppress(TimeoutError):
-                    async with timeout(self._clock, RETRY_S):
-                        await peer.wake.wait()
 
-    def _expects(self, peer: _Peer) -> bool:
-        if peer.copy is not None or peer.wake.is_set():
-            return True
-        return self._members is not None and (
-            self._node.is_linked(peer.name) or self._store.peek(member_key(peer.name)).value is not None
-        )
+    async def _wait_to_retry(self, peer: _Peer) -> bool:
+        """Wait until it makes sense to call a peer again after a failure. Returns False if it can be forgotten."""
+        while not peer.wake.is_set():
+            left_s = peer.seen_at + KEEP_S - self._clock.monotonic()
+            if peer.copy is not None and (peer.copy.is_empty() or left_s <= 0):
+                peer.copy = None
+            expected = self._members is not None and self._is_present(peer)
+            if peer.copy is None and not expected:
+                return False
+            with suppress(TimeoutError):
+                async with timeout(self._clock, RETRY_S if expected else max(left_s, RETRY_S)):
+                    await peer.wake.wait()
+            if expected:
+                break
+        return True
 
-    async def _copy_page(self, peer: _Peer) -> None:
+    def _is_present(self, peer: _Peer) -> bool:
+        return self._node.is_linked(peer.name) or self._store.peek(member_key(peer.name)).value is not None
+
+    async def _copy_pages(self, peer: _Peer) -> bool:
+        """Request the next pages, and apply them. Returns False if a visible copy has got nothing new."""
         if not self._node.is_linked(peer.name):
             self._set_visible(peer, False)
-        cursor = Cursor() if peer.copy is None else peer.copy.cursor
-        reply = await self._call(peer, CHANGES, self._node.name, list(cursor), peer.visible)
-        page = decode_page(peer.name, reply)
+        cursor, wait = Cursor() if peer.copy is None else peer.copy.cursor, peer.visible
+        pages = await self._call(peer, CHANGES, self._node.name, list(cursor), wait)
+        if not isinstance(pages, list) or not pages:
+            raise DecodeError("invalid pages of groups")
+        for count, data in enumerate(pages):
+            if count:
+                await asyncio.sleep(0)
+            await self._apply(peer, decode_page(peer.name, data))
+        return peer.copy is None or peer.copy.cursor != cursor or peer.visible != wait
+
+    async def _apply(self, peer: _Peer, page: Page) -> None:
         if peer.copy is None or peer.copy.creation != page.cursor.creation:
             self._set_visible(peer, False)
             peer.copy, peer.seen_at = Copy(peer.name, page.cursor.creation), self._clock.monotonic()
+        if peer.goal is None or page.first:
+            peer.goal = page.end
         changed = peer.copy.apply(page)
         if peer.visible:
             self._report(peer.copy, changed)
-        if page.complete:
+        # If the rows change faster than they are copied, no page is complete.
+        if page.complete or (not peer.visible and page.cursor.includes(peer.goal)):
             while removed := peer.copy.sweep(SLICE):
                 if peer.visible:
                     self._report(peer.copy, removed)
@@ -277,7 +342,8 @@ class Replicator:
         peer.progress.set()
 
     def _set_visible(self, peer: _Peer, visible: bool) -> None:
-        if peer.copy is None or peer.visible == visible:
+        peer.goal = None
+        if peer.copy is None or peer.visible == visible or self._closed:
             return
         peer.visible, peer.seen_at = visible, self._clock.monotonic()
         if visible:
@@ -297,6 +363,8 @@ class Replicator:
     async def refresh(self) -> None:
         """`sync` with the nodes that are known to respond. A node that does not delays one call, by `PATIENCE_S`."""
         self.use()
+        if not self.refreshed:
+            await self._read_members(PATIENCE_S)
         await self._sync(
             [
                 peer
@@ -309,39 +377,69 @@ class Replicator:
     async def sync(self, timeout_s: float | None) -> list[str]:
         """Wait until all earlier changes on other nodes are visible here. Returns the nodes for which that has failed."""
         self.use()
-        return await self._sync(list(self._peers.values()), timeout_s)
+        began = self._clock.monotonic()
+        await self._read_members(None if timeout_s is None else timeout_s / 2)
+        for name in () if self._knows_members else self._contacts:
+            self._follow(name)
+        peers = [
+            peer
+            for peer in self._peers.values()
+            if not (peer.failures and self._knows_members) or self._is_present(peer)
+        ]
+        failed = await self._sync(
+            peers, None if timeout_s is None else max(0.0, began + timeout_s - self._clock.monotonic())
+        )
+        return sorted(peer.name for peer in failed if not self._knows_members or self._is_present(peer))
 
-    async def _sync(self, peers: list[_Peer], timeout_s: float | None) -> list[str]:
-        barriers = {peer: self._next_barrier(peer) for peer in peers}
+    async def _read_members(self, timeout_s: float | None) -> None:
+        """Make sure that the members are known, if a majority answers. A node that has just started has no copy of the store."""
+        self._knows_members = self._knows_members or self._store.age_s() < math.inf
+        if not self._knows_members:
+            with suppress(StoreError):
+                self._follow_members(
+                    item.key for item in await self._store.range(MEMBERS, timeout_s=timeout_s)
+                )
+                self._knows_members = True
+
+    async def _sync(self, peers: list[_Peer], timeout_s: float | None) -> list[_Peer]:
+        """Returns those that it has not caught up with. Raises `StoreStopped`."""
+        barriers = {} if self._closed else {peer: self._next_barrier(peer) for peer in peers}
         if barriers:
             with suppress(TimeoutError):
                 async with timeout(self._clock, timeout_s):
                     await asyncio.wait(barriers.values())
+        if self._closed:
+            raise StoreStopped(f"{self._node.name} has stopped; nothing happened")
         self.refreshed = True
         for peer, barrier in barriers.items():
             peer.late = peer.late or not barrier.done()
-        return sorted(
-            peer.name for peer, barrier in barriers.items() if not (barrier.done() and barrier.result())
-        )
+        return [peer for peer, barrier in barriers.items() if not (barrier.done() and barrier.result())]
 
     def _next_barrier(self, peer: _Peer) -> "asyncio.Future[bool]":
         """Concurrent callers share a barrier, if it is sent after their calls began."""
         if peer.barrier is None:
             peer.barrier = self._kernel.loop.create_future()
-            if not peer.in_barrier:
-                peer.in_barrier = True
+            if peer.sent_barrier is None:
                 self._tasks.start(self._run_barriers(peer))
         return peer.barrier
 
     async def _run_barriers(self, peer: _Peer) -> None:
         while (barrier := peer.barrier) is not None:
-            peer.barrier = None
-            try:
-                barrier.set_result(await self._catch_up(peer))
-            except QuorateError:
-                barrier.set_result(False)
+            peer.sent_barrier, peer.barrier = barrier, None
+            caught_up = None
+            while (
+                caught_up is None
+            ):  # the question is repeated, so that one wrong answer does not block all later barriers
+                try:
+                    async with timeout(self._clock, self._kernel.config.call_timeout_s):
+                        caught_up = await self._catch_up(peer)
+                except QuorateError:
+                    caught_up = False
+                except TimeoutError:
+                    continue
+            barrier.set_result(caught_up)
             peer.late = False
-        peer.in_barrier = False
+        peer.sent_barrier = None
 
     async def _catch_up(self, peer: _Peer) -> bool:
         """Ask a peer for its cursor, and wait until the copy has reached it. Returns False if the copying fails."""
@@ -350,6 +448,7 @@ class Replicator:
                 goal, failures = Cursor(creation, revision, removals), peer.failures
             case _:
                 return False
+        peer.wake.set()
         while not (peer.visible and peer.copy is not None and peer.copy.cursor.includes(goal)):
             if peer.failures > failures:
                 return False

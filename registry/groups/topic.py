@@ -28,6 +28,10 @@ class Topic(Generic[T]):
     kind: type[T]
     key: GroupName
 
+    def __post_init__(self) -> None:
+        if isinstance(self.kind, str):
+            raise TypeError(f"a Topic takes the type first, and then the name, such as {self.kind!r:.100}")
+
     def accepts(self, message: object) -> bool:
         """Whether a message is of this topic's kind. The members of a `list[int]` and the like are not checked."""
         kind: Any = get_origin(self.kind) if isinstance(self.kind, GenericAlias) else self.kind

@@ -8,15 +8,17 @@ its own row, or it lists the others in `Row.beats`, and their nodes withdraw the
 and no process loses to one whose node knows that it is dead.
 
 A loser's claim is invalid before its `merge` begins. So calls by name either are in its mailbox by then, or go to the winner.
+A process exits only with its last name, because the winner of one conflict may be the loser of another.
 """
 
 import asyncio
 import heapq
 import logging
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
-from itertools import islice
+from itertools import chain, islice
 from operator import itemgetter
 
 from quorate.core import (
@@ -62,7 +64,8 @@ class AvailableNames:
         self._own = replicator.own
         self._tasks = tasks
         self._held: dict[bytes, Held] = {}  # one for each name in `_own`
-        self._merging: dict[tuple[bytes, Pid], Held] = {}  # losers
+        self._merging: dict[bytes, dict[Pid, Held]] = {}  # losers
+        self._counts: Counter[Pid] = Counter()  # of the claims in both, by process
         self._merges = asyncio.Semaphore(MERGES)
         self._revision = 0  # for the watchers
         self._backlog = Backlog(node.runtime.clock, SLICE)
@@ -152,9 +155,10 @@ class AvailableNames:
             return held.claim
         if owner is not None:
             raise NameTaken(asked.term, owner.pid, 0)
-        if self._merging and (key, asked.pid) in self._merging:
+        if asked.pid in self._merging.get(key, ()):
             raise ConflictLost(asked.term, 0)
         held = Held(Claim(asked.term, asked.pid, 0, None, 0, key), asked)
+        self._counts[asked.pid] += 1
         self._add(key, held, metadata)
         return held.claim
 
@@ -185,9 +189,19 @@ class AvailableNames:
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         held = self._held.get(key)
-        if held is None or (only is not None and held.claim is not only):
+        if held is not None and only in (None, held.claim):
+            self._replicator.remove(self._own.names[key])
+            return True
+        losers = [held for held in self._merging.get(key, {}).values() if only in (None, held.claim)]
+        return sum(self._end(held.claim) for held in losers) > 0
+
+    def _end(self, claim: Claim) -> bool:
+        """Returns False if it had ended before."""
+        if not claim.end():
             return False
-        self._replicator.remove(self._own.names[key])
+        self._counts[claim.pid] -= 1
+        if not self._counts[claim.pid]:
+            del self._counts[claim.pid]
         return True
 
     async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
@@ -206,8 +220,8 @@ class AvailableNames:
 
     def close(self) -> None:
         self.watchers.close()
-        for held in (*self._held.values(), *self._merging.values()):
-            held.claim.end()
+        for held in chain(self._held.values(), *(losers.values() for losers in self._merging.values())):
+            self._end(held.claim)
 
     # See `Listener`
 
@@ -220,7 +234,7 @@ class AvailableNames:
                 if key in self._held:
                     self._backlog.add(self._resolve, (key,))
             elif key not in origin.names and key in self._held:
-                self._held.pop(key).claim.end()
+                self._end(self._held.pop(key).claim)
             if self.watchers:
                 self._revision += 1
                 self.watchers.changed(key, self._first(key, self._replicator.visible), self._revision)
@@ -290,7 +304,7 @@ class AvailableNames:
         if held.asked.merge is None:
             self._lost(held, winner)
         else:
-            self._merging[key, row.pid] = held
+            self._merging.setdefault(key, {})[row.pid] = held
             self._tasks.start(self._merge(key, held, row.metadata, winner))
 
     async def _merge(self, key: bytes, held: Held, metadata: bytes, winner: Pid) -> None:
@@ -300,7 +314,7 @@ class AvailableNames:
             while not self._kernel.has_ended(pid):
                 async with self._merges:
                     owner = self._first(key, self._replicator.visible)
-                    if owner is None and not self._kernel.has_ended(pid):
+                    if owner is None and not held.claim.ended and not self._kernel.has_ended(pid):
                         held.claim.leaving = False
                         self._add(key, held, metadata)
                         return
@@ -309,7 +323,9 @@ class AvailableNames:
                         break
                 await sleep(self._node.runtime.clock, RETRY_S)
         finally:
-            del self._merging[key, pid]
+            del self._merging[key][pid]
+            if not self._merging[key]:
+                del self._merging[key]
         self._lost(held, winner)
 
     async def _try_to_merge(self, asked: RegistrationRequest) -> bool:
@@ -329,6 +345,8 @@ class AvailableNames:
         return True
 
     def _lost(self, held: Held, winner: Pid) -> None:
-        asked = replace(held.asked, on_lost="exit") if held.asked.on_lost == "regain" else held.asked
-        if held.claim.end() and not self._kernel.has_ended(asked.pid):
+        asked = held.asked
+        if self._end(held.claim) and not self._kernel.has_ended(asked.pid):
+            if asked.on_lost in ("exit", "regain"):
+                asked = replace(asked, on_lost="notify" if asked.pid in self._counts else "exit")
             report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, winner))

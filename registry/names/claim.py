@@ -73,6 +73,11 @@ class Claim:
     def leaving(self, leaving: bool) -> None:
         self._leaving = leaving
 
+    @property
+    def ended(self) -> bool:
+        """For the registry: whether it can never be valid again."""
+        return self._over
+
     def end(self) -> bool:
         """For the registry: end the claim. Returns False if it had ended before."""
         if self._over:

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, StoreError, StoreStopped
@@ -43,6 +43,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
+from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
 from quorate.registry.tasks import BackgroundTasks
 
@@ -59,6 +60,8 @@ PLAIN = ""  # the method of a message for `handle_info`
 REPEATS = 5  # of an idempotent call
 HOPS = 2  # how often a cast is passed on
 HELD_LIMIT = 10_000  # casts that wait for owners on one node
+HELD_LIMIT_BYTES = 64 * 1024 * 1024
+CLOSE_S = 1.0  # for them, when the node closes
 SLICE = 200  # of them, sent in one turn of the loop
 RETRY_S = 0.2  # before an owner that has refused a call, or cannot be reached, is tried again
 _NO_SERIAL = 2**63 - 1
@@ -118,12 +121,20 @@ class NameRef(Ref[S_co]):
         return f"Ref({_shown(self.address)})"
 
 
-@dataclass(slots=True, eq=False)
-class _Held:
-    """The casts that wait for the owner of one name: each with its hops, its sender's context and its deadline."""
+@dataclass(frozen=True, slots=True)
+class _HeldCast:
+    """A cast that waits for an owner. `encoded` has its arguments as they were, for another node; b"" if they cannot be sent."""
 
-    casts: deque[tuple[Request, int, Context, float]] = field(default_factory=deque)
-    sent: asyncio.Event = field(default_factory=asyncio.Event)
+    request: Request
+    encoded: bytes
+    hops: int
+    context: Context  # of its sender
+    deadline: float
+
+
+Held = deque[
+    _HeldCast | asyncio.Event
+]  # for one name; an event lets a call go on that was made after the casts before it
 
 
 class NameRouter:
@@ -134,8 +145,12 @@ class NameRouter:
         self.scopes = scopes
         self._clock = node.runtime.clock
         self._tasks = tasks
-        self._held: dict[Address, _Held] = {}
-        self._held_count = 0
+        self._held: dict[Address, Held] = {}
+        self._held_count = self._held_bytes = 0
+        self._none_held = asyncio.Event()
+        self._node = node
+        self._links = Watchers()  # by the names of nodes
+        node.on_nodes(lambda event: self._links.changed(event.node.encode(), None, 0))
         self.kernel.services[DELIVER] = self._serve_delivery
         self.kernel.services[COMPARE_AND_SET] = self._serve_compare_and_set
         self.kernel.codec.extend(NameRef, Code.NAME_REF, lambda ref: list(ref.address), self._received_ref)
@@ -149,6 +164,14 @@ class NameRouter:
                 decode_name(key[len(NAMES) :])
                 return self.ref((scope, key))
         raise DecodeError(f"{plain!r:.100} is not a reference to a name")
+
+    async def close(self) -> None:
+        """Give the casts that wait a last moment."""
+        with suppress(TimeoutError):
+            async with timeout(self._clock, CLOSE_S):
+                while self._held:
+                    self._none_held.clear()
+                    await self._none_held.wait()
 
     async def wait_for(self, address: Address) -> Entry:
         """Wait until a name has an owner, also through a time without a majority. Raises `StoreStopped`."""
@@ -211,22 +234,28 @@ class NameRouter:
     ) -> Any:
         if owner.node == self.kernel.name:
             return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
+        if not self._node.is_linked(
+            owner.node
+        ):  # otherwise a timeout could not tell whether the call has left
+            self._node.reaches(owner.node, owner.creation)
+            why = self._node.link_forbidden(owner.node) or f"there is no link to {owner.node}"
+            raise NotConnected(f"{why}, so nothing was sent")
         return await self.kernel.ask(
             node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s
         )
 
     async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
-        """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another."""
+        """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another, or a link."""
         if (held := self._held.get(address)) is not None:
-            await held.sent.wait()
+            held.append(turn := asyncio.Event())
+            await turn.wait()
         names = self.scopes[address[0]]
-        with names.watchers.expect(address[1]) as changed:
-            if (
-                tried is not None and names.peek_owner(address[1]) == tried
-            ):  # the copy follows the changes by itself
-                with suppress(TimeoutError):
-                    async with timeout(self._clock, RETRY_S):
-                        await changed.wait()
+        if tried is not None and names.peek_owner(address[1]) == tried:
+            linked = tried.node == self.kernel.name or self._node.is_linked(tried.node)
+            news = names.watchers.expect(address[1]) if linked else self._links.expect(tried.node.encode())
+            with news as changed, suppress(TimeoutError):
+                async with timeout(self._clock, RETRY_S):
+                    await changed.wait()
         return names.peek_owner(address[1]) or (await self.wait_for(address)).pid
 
     def _no_owner(
@@ -294,45 +323,71 @@ class NameRouter:
         return True
 
     def _hold(self, address: Address, request: Request, hops: int) -> None:
-        if self._held_count >= HELD_LIMIT:
+        if self._held_count >= HELD_LIMIT or self._held_bytes >= HELD_LIMIT_BYTES:
             raise Busy(
-                f"{HELD_LIMIT} messages wait for the owners of names, so the one to {_shown(address)} was not sent"
+                f"too many messages wait for the owners of names, so the one to {_shown(address)} was not sent"
             )
+        encoded = b""
+        with suppress(EncodeError, TooLarge):  # the owner may be on this node
+            encoded = self.kernel.codec.encode([list(request.args), dict(request.kwargs)])
         held = self._held.get(address)
         if held is None:
-            held = self._held[address] = _Held()
+            held = self._held[address] = Held()
             self._tasks.start(self._send_held(address, held))
         self._held_count += 1
+        self._held_bytes += len(encoded)
         deadline = self._clock.monotonic() + self.kernel.config.call_timeout_s
-        held.casts.append((request, hops, copy_context(), deadline))
+        held.append(_HeldCast(request, encoded, hops, copy_context(), deadline))
 
-    async def _send_held(self, address: Address, held: _Held) -> None:
+    async def _send_held(self, address: Address, held: Held) -> None:
         """Send the casts in order when there is an owner. Drop those that have waited as long as a call would."""
         try:
-            while held.casts:
-                owner = None
-                with suppress(TimeoutError, StoreError):
-                    async with timeout(self._clock, max(0.0, held.casts[0][3] - self._clock.monotonic())):
-                        owner = (await self.wait_for(address)).pid
+            while held:
+                owner = self.scopes[address[0]].peek_owner(address[1])
+                if owner is None and isinstance(first := held[0], _HeldCast):
+                    with suppress(TimeoutError, StoreError):
+                        async with timeout(self._clock, max(0.0, first.deadline - self._clock.monotonic())):
+                            owner = (await self.wait_for(address)).pid
                 progress = self._send_some(address, held, owner)
-                await sleep(self._clock, 0 if progress else RETRY_S)
+                if held:
+                    await sleep(self._clock, 0 if progress else RETRY_S)
         finally:
+            if held:
+                self._dropped(address, f"{self.kernel.name} has stopped")
+            for one in held:
+                if isinstance(one, asyncio.Event):
+                    one.set()
             del self._held[address]
-            held.sent.set()
+            if not self._held:
+                self._none_held.set()
 
-    def _send_some(self, address: Address, held: _Held, owner: Pid | None) -> bool:
-        """Send or drop a slice of the casts. Returns False if the rest has to wait."""
-        for _ in range(min(SLICE, len(held.casts))):
-            request, hops, context, deadline = held.casts[0]
-            try:
-                if owner is None or not context.run(self._send, address, owner, request, hops):
-                    if self._clock.monotonic() < deadline:
-                        return False
-                    self._dropped(address, "no owner was found in time")
-            except QuorateError as error:
-                self._dropped(address, str(error))
-            held.casts.popleft()
-            self._held_count -= 1
+    def _send_some(self, address: Address, held: Held, owner: Pid | None) -> bool:
+        """Send or drop a slice of the casts. Returns False if none has left the queue."""
+        for count in range(min(SLICE, len(held))):
+            first = held[0]
+            if isinstance(first, asyncio.Event):
+                first.set()
+            elif self._send_late(address, first, owner):
+                self._held_count -= 1
+                self._held_bytes -= len(first.encoded)
+            else:
+                return count > 0
+            held.popleft()
+        return True
+
+    def _send_late(self, address: Address, cast: _HeldCast, owner: Pid | None) -> bool:
+        """Send or drop a cast. Returns False if it has to wait."""
+        request = cast.request
+        try:
+            if owner is not None and owner.node != self.kernel.name and cast.encoded:
+                args, kwargs = self.kernel.codec.decode(cast.encoded)
+                request = Request(request.method, tuple(args), kwargs, None)
+            if owner is None or not cast.context.run(self._send, address, owner, request, cast.hops):
+                if self._clock.monotonic() < cast.deadline:
+                    return False
+                self._dropped(address, "no owner was found in time")
+        except QuorateError as error:
+            self._dropped(address, str(error))
         return True
 
     def _dropped(self, address: Address, why: str) -> None:

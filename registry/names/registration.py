@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
 from quorate.consensus import KeyValue, TxnResult
-from quorate.core import Codec, ConfigError, DecodeError, GenServer, Pid, record, split
+from quorate.core import Codec, ConfigError, DecodeError, EncodeError, GenServer, Pid, record, split
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name, qualified
 
@@ -29,6 +29,10 @@ class Name(Generic[S_co]):
     kind: type[S_co]
     key: object
     scope: Scope = "strong"
+
+    def __post_init__(self) -> None:
+        if isinstance(self.kind, str):
+            raise TypeError(f"a Name takes the class first, and then the name, such as {self.kind!r:.100}")
 
 
 @record(frozen=True, slots=True)
@@ -99,7 +103,11 @@ def term_of(name: object) -> object:
 
 def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> bytes:
     """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored."""
-    return codec.encode([pid, metadata, attempt], "name record")
+    try:
+        return codec.encode([pid, metadata, attempt], "name record")
+    except EncodeError:
+        codec.encode(metadata, "metadata")  # its error names the part of the metadata
+        raise
 
 
 def decode_entry(codec: Codec, item: KeyValue) -> Entry:

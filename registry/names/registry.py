@@ -8,15 +8,15 @@ This module checks the arguments, and passes each operation to the scope of its 
 """
 
 import asyncio
+import inspect
 import itertools
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
 from typing import Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, Store, StoreStopped
-from quorate.core import ConfigError, GenServer, Pid, ProcessNode, QuorateError, Ref
+from quorate.core import ConfigError, GenServer, Pid, ProcessNode, QuorateError, Ref, sleep
 from quorate.registry.errors import NameTaken
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
@@ -39,7 +39,7 @@ from .registration import (
     scope_of,
     term_of,
 )
-from .strong import StrongNames
+from .strong import RETRY_S, StrongNames
 
 S = TypeVar("S", bound=GenServer)
 Merge = Callable[[Ref[Any], Ref[Any]], Awaitable[object]]
@@ -75,16 +75,18 @@ class Registry(Lookups):
     * `"strong"` (default): the name has one owner in the whole cluster, with a fence. A node without a majority cannot register.
     * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
 
-    `docs/registry.md` says what each operation promises. `listed`: whether the node is in the table of members.
+    `docs/registry.md` says what each operation promises. For `listed` and `contacts`, see `Replicator`.
     """
 
-    def __init__(self, node: ProcessNode, store: Store, *, listed: bool = True) -> None:
+    def __init__(
+        self, node: ProcessNode, store: Store, *, listed: bool = True, contacts: Sequence[str] = ()
+    ) -> None:
         self._tasks = tasks = BackgroundTasks(node.kernel.loop)
-        self._replicator = Replicator(node, store, tasks, listed=listed)
+        self._replicator = Replicator(node, store, tasks, listed=listed, contacts=contacts)
         strong, available = StrongNames(node, store, tasks), AvailableNames(node, self._replicator, tasks)
         router = NameRouter(node, {"strong": strong, "available": available}, tasks)
         super().__init__(node, strong, available, router)
-        self.groups = Groups(node, self._replicator)
+        self.groups = Groups(node, self._replicator, tasks)
         self._starting: dict[Address, asyncio.Event] = {}  # by `whereis_or_start`
 
     def in_namespace(self, namespace: str) -> Self:
@@ -128,7 +130,8 @@ class Registry(Lookups):
 
         For an available name, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the name; by default, the earlier
         owner does. Before `on_lost`, the loser's node awaits `merge(loser, winner)`. If the winner cannot be reached, that is
-        repeated, so it must be safe to run twice. Give all owners of a name the same functions.
+        repeated, so it must be safe to run twice. Give all owners of a name the same functions. A loser that has other
+        available names does not exit, but is notified.
 
         Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
         live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own
@@ -136,6 +139,8 @@ class Registry(Lookups):
         `TooLarge`, `ConfigError`.
         """
         address = scope, key = self._address(name, scope)
+        if resolve_conflict is not None or merge is not None:
+            _check_functions(resolve_conflict, merge)
         asked = self._request(
             name, address, process, metadata, checked_on_lost(on_lost), resolve_conflict, merge
         )
@@ -143,12 +148,14 @@ class Registry(Lookups):
         if not wait:
             return await names.register(key, asked, timeout_s)
         while not names.watchers.closed:
-            with names.watchers.expect(key) as changed, suppress(NoQuorum, OutcomeUnknown):
+            with names.watchers.expect(key) as changed:
                 local_cell(self._kernel, process)
                 try:
                     return await names.register(key, asked, timeout_s)
                 except NameTaken:
                     await changed.wait()
+                except (NoQuorum, OutcomeUnknown):
+                    await sleep(self._kernel.clock, RETRY_S)
         raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
 
     def _request(
@@ -168,8 +175,6 @@ class Registry(Lookups):
             raise ConfigError(
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'
             )
-        if not all(given is None or callable(given) for given in (resolve_conflict, merge)):
-            raise ConfigError("resolve_conflict and merge must be functions")
         bound = None if merge is None else partial(merge, Ref(self._kernel, pid), self._router.ref(address))
         return RegistrationRequest(term_of(name), pid, metadata, on_lost, resolve_conflict, bound)
 
@@ -250,6 +255,7 @@ class Registry(Lookups):
         strong names get `NoQuorum` without being tried.
         """
         checked_on_lost(on_lost)
+        _check_functions(resolve_conflict, merge)
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
             try:
@@ -298,8 +304,24 @@ class Registry(Lookups):
 
     async def close(self) -> None:
         """Stop the registry. Its claims end now; strong names disappear with the session, the others with the links."""
+        await self._router.close()
         self._strong.close()
         self._available.close()
         self.groups.close()
         self._replicator.close()
         await self._tasks.close()
+
+
+def _check_functions(resolve_conflict: Resolver | None, merge: Merge | None) -> None:
+    """Raise `ConfigError` for wrong ones now, because they are first called when a partition heals."""
+    usual = {"resolve_conflict": ("name", "a", "b"), "merge": ("loser", "winner")}
+    for (option, parameters), given in zip(usual.items(), (resolve_conflict, merge), strict=True):
+        try:
+            if given is not None:
+                inspect.signature(given).bind(*parameters)
+        except TypeError:
+            raise ConfigError(
+                f"{option} must be a function of ({', '.join(parameters)}), not {given!r:.100}"
+            ) from None
+        except ValueError:  # built-in, without a signature
+            continue

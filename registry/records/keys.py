@@ -26,7 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from quorate.consensus import KEY_LIMIT_BYTES
-from quorate.core import Codec, DecodeError, TooLarge, canonical
+from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical
 from quorate.hashing import hash64
 
 NAMES = b"n/"
@@ -104,9 +104,11 @@ def encode_name(name: object) -> bytes:
     """
     if isinstance(name, PartitionName):
         return b"%s%04d%s" % (_PARTITION, name.number, name.kind.encode())
-    return _checked(
-        _TEXT + name.encode() if isinstance(name, str) else _OTHER + canonical(name), _LIMIT_BYTES
-    )
+    try:
+        data = _TEXT + name.encode() if isinstance(name, str) else _OTHER + canonical(name)
+    except UnicodeEncodeError as error:
+        raise EncodeError(f"the name {name!r:.100} is not valid text: {error.reason}", "name") from None
+    return _checked(data, _LIMIT_BYTES)
 
 
 def _checked(data: bytes, limit_bytes: int) -> bytes:
@@ -121,6 +123,8 @@ def _checked(data: bytes, limit_bytes: int) -> bytes:
 
 def encode_prefix(prefix: str, namespace: str = "") -> bytes:
     """The first bytes of all encoded text names that begin with `prefix`. The prefix "" matches names of any type."""
+    if not isinstance(prefix, str):
+        raise TypeError(f"a prefix must be a str, not {prefix!r:.100}")
     text = f"{namespace}{SEPARATOR}{prefix}" if namespace else prefix
     return _TEXT + text.encode() if text else b""
 

@@ -61,6 +61,29 @@ def test_code_without_an_event_loop_calls_singletons_and_named_processes(tmp_pat
     run(main())
 
 
+def test_code_without_an_event_loop_publishes_to_a_member_that_it_has_no_link_with(tmp_path: Path) -> None:
+    news = quorate.Topic(str, "news")
+
+    def work(cluster: list[str]) -> None:
+        with quorate.connect(cluster, cookie="a cookie for tests", preset="local") as client:
+            assert client.named(quorate.Name(Tally, "tally")).within(30).call(Tally.add, 5) == 5
+            assert client.publish(news, "hello") == 1
+
+    async def main() -> None:
+        a, b = await names("a", "b")
+        async with (
+            node(a, [], tmp_path),
+            quorate.Node(b, cookie="a cookie for tests", cluster=[a], preset="local") as member,
+        ):
+            await member.ready()
+            await member.registry.register("tally", await member.start(Tally), on_lost="regain")
+            async with member.groups.subscribe(news) as messages:
+                await asyncio.to_thread(work, [a])
+                assert await anext(messages) == "hello"
+
+    run(main())
+
+
 def test_a_cluster_that_does_not_answer_is_an_error_and_leaves_no_thread() -> None:
     async def main() -> None:
         (a,) = await names("a")

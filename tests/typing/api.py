@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, assert_type
 
-from quorate import Name, Node, Singleton, SyncClient, Topology
+from quorate import Name, Node, Singleton, SyncClient, Topic, Topology
 from quorate.consensus import KeyValue
 from quorate.core import (
     STATE_TIMEOUT,
@@ -291,3 +291,17 @@ def synchronous(client: SyncClient, name: Name[Balance]) -> None:
     assert_type(ref.call(Balance.post, 1), int)
     assert_type(ref.call(Balance.slowly, 1), str)
     ref.call(Balance.post, "one")  # type: ignore[call-overload]
+
+
+async def names_and_groups(node: Node, counter: Ref[Counter]) -> None:
+    name, topic = Name(Counter, "c"), Topic(int, "t")
+    assert_type(await node.named(name).within(1).call(Counter.incr), int)
+    assert_type(await node.namespace("shop").named(name).call(Counter.slowly), int)
+    assert_type(await node.registry.wait_for(name), Ref[Counter])
+    assert_type(await node.registry.whereis_or_start(name), Ref[Counter])
+    assert_type((await node.registry.register_or_get(name, counter)).owner, Ref[Counter])
+    assert_type((await node.groups.multi_call("g", Counter.slowly, 1)).values, dict[Pid, int])
+    node.groups.subscribe(topic, counter, Counter.incr)
+    async with node.groups.subscribe(topic) as numbers:
+        assert_type(await anext(numbers), int)
+    node.groups.publish(topic, "one")  # type: ignore[misc]

@@ -24,6 +24,7 @@ K = TypeVar("K")
 R = TypeVar("R")
 Some = TypeVar("Some", bound="Results[Any, Any]")
 
+SLICE = 500  # calls that are ended in one turn of the loop
 _CERTAIN = (RemoteError, ResultLost, NoProcess, NotConnected, NotCallable, CallCycle, Busy)
 
 
@@ -76,12 +77,19 @@ async def call_all(
                     calls.append(asyncio.create_task(record(target)))
                     if len(calls) % at_once == 0:
                         await asyncio.sleep(0)
-                if calls:
-                    await asyncio.wait(calls)
+                for one in calls:
+                    if not one.done():
+                        await asyncio.wait([one])
+        while calls:
+            calls.pop().cancel()
+            if len(calls) % SLICE == SLICE - 1:
+                await asyncio.sleep(0)
     finally:
         for one in calls:
             one.cancel()
-    for target in targets:
+    for count, target in enumerate(targets, 1):
+        if count % SLICE == 0:
+            await asyncio.sleep(0)
         if target in ended.values:
             results.values[target] = ended.values[target]
         elif target in ended.failed:

@@ -332,3 +332,19 @@ async def the_status_tells_who_leads_and_how_far_everybody_is(c: Cluster) -> Non
     for status, store in zip(states, c.stores, strict=True):
         assert status.keys == 1 and status.session == store.session.id
         assert 0 < status.applied_index <= status.commit_index and status.term > 0
+
+
+@case()
+async def a_page_has_the_first_keys_of_a_range_after_a_given_one(c: Cluster) -> None:
+    (store,) = c.stores
+    for key in (b"o", b"p", b"p1", b"p2", b"p3", b"q"):
+        await put(c, store, key)
+    pages = {
+        (b"", 2): [b"p", b"p1"],
+        (b"o", 1): [b"p"],
+        (b"p", 2): [b"p1", b"p2"],
+        (b"p15", 9): [b"p2", b"p3"],
+        (b"r", 1): [],
+    }
+    for (after, limit), keys in pages.items():
+        assert [item.key for item in await c.do(store.page(b"p", after, limit))] == keys

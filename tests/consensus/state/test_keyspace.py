@@ -33,6 +33,9 @@ def test_a_range_is_what_a_sorted_dictionary_gives(script: list[tuple[str, bytes
                 assert space.remove(key) == model.pop(key, None)
             else:
                 assert space.range(key) == [model[k] for k in sorted(model) if k.startswith(key)]
+                for after in (b"", key, *model):
+                    later = [kv for kv in space.range(key) if kv.key > after]
+                    assert space.page(key, after, 2) == later[:2]
             assert (len(space), space.get(key)) == (len(model), model.get(key))
             assert list(space) == [model[k] for k in sorted(model)]
         assert space.view() == model
@@ -50,7 +53,7 @@ def test_hidden_keys_are_absent_wherever_they_are_looked_for_until_they_are_remo
     copy = space.copy()
     for one in (space, copy):
         assert (len(one), one.get(b"a"), one.get(b"b"), one.view()) == (1, None, kept, {b"b": kept})
-        assert list(one) == one.range(b"") == [kept]
+        assert list(one) == one.range(b"") == one.page(b"", b"", 1) == [kept]
         assert one.view(hidden=True) == {b"a": lost, b"b": kept}
     assert space.remove(b"a") == lost
     assert len(space) == 1
