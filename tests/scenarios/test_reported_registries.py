@@ -202,6 +202,7 @@ async def test_four_conflicts_at_once_cost_a_supervisor_no_restart(
     supervisors: list[Ref[Supervisor]] = []
     for short in ("n1", "n2"):
         node = sim.node(short)
+        await sim.start(short, node.groups.sync())
         children = [
             child(Worker, node, name, "available", wait).options(id=name, restart=restart) for name in "abcd"
         ]
