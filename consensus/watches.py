@@ -200,4 +200,4 @@ class Freshness:
 
     def age_s(self, now: float) -> float:
         """How many seconds the applied state can be out of date at most; inf if it was never confirmed."""
-        return max(0.0, now - self._as_of)
+        return now - self._as_of if now > self._as_of else 0.0

@@ -67,7 +67,8 @@ from .node import LinkLayer, ProcessNode, Subscription
 from .processes.calls import Caller, Request
 from .processes.cell import Cell
 from .processes.config import MailboxLimit, MailboxPolicy, ProcessConfig
-from .processes.kernel import Kernel, node_itself
+from .processes.kernel import Kernel
+from .processes.local_names import node_itself
 from .processes.process import Process
 from .processes.proxy import start_proxy
 from .processes.status import ProcessInfo, ServerStatus

@@ -574,7 +574,8 @@ class Node(ProcessNode):
 
     def _census(self) -> tuple[int, int]:
         processes = 0 if self._kernel is None else len(self._kernel.cells)
-        return processes, 0 if self._store is None else self._store.status().keys
+        rows = 0 if self._registry is None else self._registry.rows()
+        return processes, rows if self._store is None else rows + self._store.status().keys
 
     def _look_for_garbage(self) -> None:
         COLLECTOR.look(self.runtime.clock.monotonic())

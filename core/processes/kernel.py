@@ -11,7 +11,7 @@ the receiver's code.
 import asyncio
 import itertools
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import islice
@@ -33,7 +33,7 @@ from quorate.core.values.text import exception_parts, safe_repr
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
 from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo
 from .config import ProcessConfig
-from .local_names import LocalNames
+from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
 from .quota import StartQuota
 from .status import ALIVE
@@ -76,6 +76,8 @@ class Kernel:
         self.deadlines = Deadlines(clock)
         self.cells: dict[int, Cell] = {}
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
+        # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
+        self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = 0
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
@@ -130,7 +132,7 @@ class Kernel:
 
         Another start of a node proves nothing: two processes may run under the same node name.
         """
-        if (pid.node, pid.creation) == (self.name, self.creation):
+        if pid.creation == self.creation and pid.node == self.name:
             return pid.serial not in self.cells
         return self.remote.has_ended(pid)
 
@@ -149,6 +151,9 @@ class Kernel:
             for timer in list(self._timers.pop(cell.pid.serial, ())):
                 timer.cancel()
         parent_info = self.parents.pop(cell.pid.serial, None)
+        for serials, hook in self.exit_hooks:
+            if cell.pid.serial in serials:
+                self.signal(hook, cell.pid)
         for reply_after_exit in cell.replies_after_exit():
             self.signal(cell.as_sender, reply_after_exit)
         if cell.links or cell.monitored_by or cell.monitors:
@@ -256,7 +261,7 @@ class Kernel:
         if isinstance(to, str):
             cell = self._names.get(to)
         elif type(to) not in _ADDRESSES:
-            raise _no_address(to, "a pid, an alias or a name")
+            raise no_address(to, "a pid, an alias or a name")
         elif to.node != self.name:
             self.remote.send(to, message)
             return
@@ -308,7 +313,7 @@ class Kernel:
         if isinstance(to, str):
             cell = self._names.get(to)
         elif type(to) not in (Pid, RemoteName):
-            raise _no_address(to, "a pid or a name")
+            raise no_address(to, "a pid or a name")
         elif to.node != self.name:
             self.remote.request(to, request)
             return
@@ -419,7 +424,7 @@ class Kernel:
 
     def link(self, cell: Cell, target: Pid) -> None:
         """Link two processes, at most once per pair. If the target is dead, `cell` gets an exit signal "noproc"."""
-        _check_pid(target)
+        check_pid(target)
         if target == cell.pid or cell.state != ALIVE or (cell.links is not None and target in cell.links):
             return
         self.add_link(cell, target)
@@ -452,7 +457,7 @@ class Kernel:
 
     def exit(self, source: Pid, target: Pid, reason: object) -> None:
         """Send an explicit exit signal."""
-        _check_pid(target)
+        check_pid(target)
         self.emit_exit(source, target, reason, False)
 
     def emit_exit(self, source: Pid, target: Pid, reason: object, linked: bool) -> None:
@@ -465,7 +470,7 @@ class Kernel:
 
     def monitor(self, cell: Cell, target: Pid) -> MonitorRef:
         """Monitor a process: `cell` gets exactly one `Down`, unless it demonitors. Monitoring itself has no effect."""
-        _check_pid(target)
+        check_pid(target)
         ref = MonitorRef(self.name, self.creation, self.new_id())
         if cell.state == ALIVE and target != cell.pid:
             if cell.monitors is None:
@@ -487,7 +492,7 @@ class Kernel:
 
         It is never called before this returns, or after `unwatch`. Its exceptions are logged.
         """
-        _check_pid(target)
+        check_pid(target)
         ref = MonitorRef(self.name, self.creation, self.new_id())
         # The callback runs in the context of its own code, not in that of the process that exits.
         context = copy_context()
@@ -557,7 +562,7 @@ class Kernel:
         when that process exits.
         """
         if type(to) not in (str, *_ADDRESSES):
-            raise _no_address(to, "a pid, an alias or a name")
+            raise no_address(to, "a pid, an alias or a name")
         if not isinstance(to, str) and to.node != self.name:
             try:
                 self.codec.encode_attached([message], [])
@@ -581,20 +586,3 @@ class Kernel:
 
 
 _ADDRESSES = (Pid, Alias, RemoteName)
-
-
-def _no_address(target: object, wanted: str) -> TypeError:
-    return TypeError(
-        f"{safe_repr(target)} is not {wanted}; use `ref.pid` for a ref, and `whereis(name)` for the pid of a name"
-    )
-
-
-def _check_pid(target: object) -> None:
-    """Raise `TypeError` if `target` is not a pid. An invalid target in a process's tables would break its exit."""
-    if type(target) is not Pid:
-        raise _no_address(target, "a pid")
-
-
-def node_itself(node: str) -> RemoteName:
-    """The address of a node itself, regardless of its creation. The `services` of its kernel handle calls to it."""
-    return RemoteName(node, "")

@@ -1,10 +1,10 @@
-"""The local names and aliases of the processes of one node."""
+"""The local names and aliases of the processes of one node, and the checks of addresses."""
 
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from quorate.core.errors import LocalNameTaken
-from quorate.core.values.pid import Alias, Pid
+from quorate.core.values.pid import Alias, Pid, RemoteName
 from quorate.core.values.text import safe_repr
 
 from .status import ALIVE
@@ -86,3 +86,20 @@ class LocalNames(Generic[C]):
         for alias in cell.aliases or ():
             self.by_alias.pop(alias, None)
             self.priority.discard(alias)
+
+
+def no_address(target: object, wanted: str) -> TypeError:
+    return TypeError(
+        f"{safe_repr(target)} is not {wanted}; use `ref.pid` for a ref, and `whereis(name)` for the pid of a name"
+    )
+
+
+def check_pid(target: object) -> None:
+    """Raise `TypeError` if `target` is not a pid. An invalid target in a process's tables would break its exit."""
+    if type(target) is not Pid:
+        raise no_address(target, "a pid")
+
+
+def node_itself(node: str) -> RemoteName:
+    """The address of a node itself, regardless of its creation. The `services` of its kernel handle calls to it."""
+    return RemoteName(node, "")

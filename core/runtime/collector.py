@@ -36,7 +36,7 @@ RECORD_BLOCKS = 10  # that a record of the store explains
 BLOCK_BYTES = 100  # that each of those blocks explains
 
 Census = Callable[[], tuple[int, int]]
-"""Returns how many processes a node has, and how many records in its copy of the store."""
+"""Returns how many processes a node has, and how many records in its copies of the store and of the groups."""
 
 
 def peak_bytes() -> int:

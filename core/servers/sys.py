@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from quorate.core.errors import CallError, DecodeError, EncodeError, NotCallable, RemoteError, TooLarge
 from quorate.core.processes.calls import Caller, Request, no_process
-from quorate.core.processes.kernel import node_itself
+from quorate.core.processes.local_names import node_itself
 from quorate.core.scheduling.call_context import check_cycle
 from quorate.core.values.pid import Down, ExitSignal, Pid, RemoteName
 from quorate.core.values.text import exception_parts, safe_repr

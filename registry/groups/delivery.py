@@ -96,7 +96,7 @@ class Delivery:
         self._tasks = tasks
         self._groups: dict[bytes, _LocalGroup] = {}
         self._unreported: dict[str, Counter[bytes]] = {}  # dropped messages, by node and group
-        replicator.listeners.append(self)
+        replicator.group_listeners.append(self)
         self._kernel.services[PUBLISH] = self._serve_publish
         self._kernel.services[LOAD] = self._serve_load
 
@@ -250,7 +250,7 @@ class Delivery:
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
         if origin is self._replicator.own:
             for row in rows:
-                if not row.generation and not origin.has(row):
+                if not origin.has(row):
                     self._remove(row)
 
     def visibility_changed(self, origin: Rows) -> None:

@@ -127,6 +127,9 @@ class OwnRows(Rows):
         """That of a copy that is up to date."""
         return Cursor(self.creation, self._revision, self._forgotten + len(self._removed))
 
+    def size(self) -> int:
+        return len(self._by_revision)
+
     def add(self, key: bytes, pid: Pid, metadata: bytes = b"", generation: int = 0) -> Row:
         """Add a row. There must be none for this name, or for this member of the group."""
         revision = self._revision + 1
@@ -197,8 +200,8 @@ class Copy(Rows):
         self._by_id: dict[int, Row] = {}
         self._unconfirmed: dict[int, Row] = {}  # from before the last first page, and not sent again since
 
-    def is_empty(self) -> bool:
-        return not self._by_id and not self._unconfirmed
+    def size(self) -> int:
+        return len(self._by_id) + len(self._unconfirmed)
 
     def apply(self, page: Page) -> list[Row]:
         """Apply the page for this copy's cursor. Returns the rows that were removed, added or changed."""

@@ -68,7 +68,7 @@ class _Watched:
         self.watchers = Watchers()
         self._replicator = replicator
         self._revision = 0
-        replicator.listeners.append(self)
+        replicator.group_listeners.append(self)
 
     async def snapshot(self, key: bytes) -> Snapshot:
         await self._replicator.refresh()
@@ -77,7 +77,7 @@ class _Watched:
 
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
         for row in rows if self.watchers else ():
-            for stream in () if row.generation else self.watchers.streams(row.key):
+            for stream in self.watchers.streams(row.key):
                 self._revision += 1
                 stream.push(row.pid, origin.groups.get(row.key, {}).get(row.pid.serial), self._revision)
 

@@ -23,8 +23,6 @@ from quorate.consensus import Event, Store, StoreError, StoreStopped, Watch
 from quorate.core import (
     Busy,
     DecodeError,
-    Down,
-    MonitorRef,
     NodeLost,
     NodeUp,
     Pid,
@@ -81,12 +79,6 @@ class _Peer:
     progress: asyncio.Event = field(default_factory=asyncio.Event)  # a call has ended
 
 
-@dataclass(slots=True, eq=False)
-class _Process:
-    monitor: MonitorRef
-    rows: dict[int, Row] = field(default_factory=dict)  # by id
-
-
 class Replicator:
     """See the module. `listed`: whether this node is a member, and not a client or a hidden node.
 
@@ -104,7 +96,8 @@ class Replicator:
     ) -> None:
         self.own = OwnRows(node.name, node.creation)
         self.visible: list[Rows] = [self.own]  # sorted by node
-        self.listeners: list[Listener] = []
+        self.group_listeners: list[Listener] = []
+        self.name_listeners: list[Listener] = []
         self.refreshed = False  # at least once
         self._node = node
         self._kernel = node.kernel
@@ -116,12 +109,13 @@ class Replicator:
         self._knows_members = False
         self._closed = False
         self._peers: dict[str, _Peer] = {}
-        self._processes: dict[int, _Process] = {}  # that have rows, by serial
+        self._processes: dict[int, dict[int, Row]] = {}  # their rows, by serial and id
         self._waiting: dict[str, tuple[Cursor, Request]] = {}  # calls of peers that are up to date
         self._answer_due = False
         self._backlog = Backlog(self._clock, SLICE)
         self._members: Watch | None = None  # set from the first use on
         self._links = node.on_nodes(self._link_changed)
+        self._kernel.exit_hooks.append((self._processes, self._process_down))
         self._kernel.services[CHANGES] = self._serve_changes
         self._kernel.services[CURSOR] = lambda request: request.reply(list(self.own.cursor))
 
@@ -173,43 +167,40 @@ class Replicator:
 
     def add(self, key: bytes, pid: Pid, metadata: bytes, generation: int = 0) -> None:
         """Add a row for a live process of this node. It is removed when the process exits."""
-        process = self._processes.get(pid.serial)
-        if process is None:
-            process = self._processes[pid.serial] = _Process(self._node.watch(pid, self._process_down))
         row = self.own.add(key, pid, metadata, generation)
-        process.rows[row.id] = row
+        self._processes.setdefault(pid.serial, {})[row.id] = row
         self._own_changed(row)
 
     def update(
         self, row: Row, *, metadata: bytes | None = None, beats: tuple[RowId, ...] | None = None
     ) -> None:
-        row = self._processes[row.pid.serial].rows[row.id] = self.own.update(
-            row, metadata=metadata, beats=beats
-        )
+        row = self._processes[row.pid.serial][row.id] = self.own.update(row, metadata=metadata, beats=beats)
         self._own_changed(row)
 
     def remove(self, row: Row) -> None:
         """Remove a row of this node, if it is still there."""
-        process = self._processes.get(row.pid.serial)
-        if process is None or row.id not in process.rows:
-            return
-        self.own.remove(process.rows.pop(row.id))
-        if not process.rows:
-            self._node.unwatch(self._processes.pop(row.pid.serial).monitor)
-        self._own_changed(row)
+        rows = self._processes.get(row.pid.serial, {})
+        if row.id in rows:
+            self.own.remove(rows.pop(row.id))
+            if not rows:
+                del self._processes[row.pid.serial]
+            self._own_changed(row)
 
-    def _process_down(self, down: Down) -> None:
-        self._backlog.add(self.remove, self._processes[down.pid.serial].rows.values())
+    def _process_down(self, pid: Pid) -> None:
+        self._backlog.add(self.remove, self._processes.get(pid.serial, {}).values())
 
     def _own_changed(self, row: Row) -> None:
         if self._waiting and not self._answer_due:  # all changes of this turn go in one page
             self._answer_due = True
             self._tasks.start(self._answer_waiting())
-        self._report(self.own, (row,))
+        for listener in self.name_listeners if row.generation else self.group_listeners:
+            listener.rows_changed(self.own, (row,))
 
     def _report(self, origin: Rows, rows: Sequence[Row]) -> None:
-        for listener in self.listeners:
-            listener.rows_changed(origin, rows)
+        for listeners, are_names in ((self.group_listeners, False), (self.name_listeners, True)):
+            if theirs := [row for row in rows if bool(row.generation) is are_names]:
+                for listener in listeners:
+                    listener.rows_changed(origin, theirs)
 
     # Serving other nodes
 
@@ -294,7 +285,7 @@ class Replicator:
         """Wait until it makes sense to call a peer again after a failure. Returns False if it can be forgotten."""
         while not peer.wake.is_set():
             left_s = peer.seen_at + KEEP_S - self._clock.monotonic()
-            if peer.copy is not None and (peer.copy.is_empty() or left_s <= 0):
+            if peer.copy is not None and (not peer.copy.size() or left_s <= 0):
                 peer.copy = None
             expected = self._members is not None and self._is_present(peer)
             if peer.copy is None and not expected:
@@ -350,8 +341,8 @@ class Replicator:
             insort(self.visible, peer.copy, key=attrgetter("node"))
         else:
             self.visible.remove(peer.copy)
-        if not peer.copy.is_empty():
-            for listener in self.listeners:
+        if peer.copy.size():
+            for listener in (*self.group_listeners, *self.name_listeners):
                 listener.visibility_changed(peer.copy)
 
     async def _call(self, peer: _Peer, method: str, *args: object) -> Any:

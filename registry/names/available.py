@@ -14,7 +14,6 @@ A process exits only with its last name, because the winner of one conflict may 
 import asyncio
 import heapq
 import logging
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
@@ -65,11 +64,11 @@ class AvailableNames:
         self._tasks = tasks
         self._held: dict[bytes, Held] = {}  # one for each name in `_own`
         self._merging: dict[bytes, dict[Pid, Held]] = {}  # losers
-        self._counts: Counter[Pid] = Counter()  # of the claims in both, by process
+        self._counts: dict[int, int] = {}  # of the claims in both, by the serials of their processes
         self._merges = asyncio.Semaphore(MERGES)
         self._revision = 0  # for the watchers
         self._backlog = Backlog(node.runtime.clock, SLICE)
-        replicator.listeners.append(self)
+        replicator.name_listeners.append(self)
 
     # Reading
 
@@ -145,6 +144,9 @@ class AvailableNames:
             await self._replicator.refresh()  # this node may be new, or the owner may have given the name up
             local_cell(self._kernel, asked.pid)
             owner = self._first(key, self._replicator.visible)
+        return self._register(key, asked, owner)
+
+    def _register(self, key: bytes, asked: RegistrationRequest, owner: Row | None) -> Claim:
         metadata = self._replicator.encode_metadata(asked.metadata)
         mine = self._own.names.get(key)
         if mine is not None and mine.pid == asked.pid:
@@ -155,10 +157,10 @@ class AvailableNames:
             return held.claim
         if owner is not None:
             raise NameTaken(asked.term, owner.pid, 0)
-        if asked.pid in self._merging.get(key, ()):
+        if key in self._merging and asked.pid in self._merging[key]:
             raise ConflictLost(asked.term, 0)
         held = Held(Claim(asked.term, asked.pid, 0, None, 0, key), asked)
-        self._counts[asked.pid] += 1
+        self._counts[asked.pid.serial] = self._counts.get(asked.pid.serial, 0) + 1
         self._add(key, held, metadata)
         return held.claim
 
@@ -166,12 +168,14 @@ class AvailableNames:
         self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
     ) -> list[Claim | QuorateError | None]:
         """Register the names that are free here. None in the result: `register` that one instead."""
+        if not self._replicator.refreshed:
+            await self._replicator.refresh()
         results: list[Claim | QuorateError | None] = []
         for key, asked in wanted:
             try:
                 local_cell(self._kernel, asked.pid)
                 free = self._first(key, self._replicator.visible) is None
-                results.append(await self.register(key, asked, timeout_s) if free else None)
+                results.append(self._register(key, asked, None) if free else None)
             except QuorateError as error:
                 results.append(error)
         return results
@@ -199,9 +203,9 @@ class AvailableNames:
         """Returns False if it had ended before."""
         if not claim.end():
             return False
-        self._counts[claim.pid] -= 1
-        if not self._counts[claim.pid]:
-            del self._counts[claim.pid]
+        self._counts[claim.pid.serial] -= 1
+        if not self._counts[claim.pid.serial]:
+            del self._counts[claim.pid.serial]
         return True
 
     async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
@@ -227,8 +231,6 @@ class AvailableNames:
 
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
         for row in rows:
-            if not row.generation:
-                continue
             key = row.key
             if origin is not self._own:
                 if key in self._held:
@@ -348,5 +350,5 @@ class AvailableNames:
         asked = held.asked
         if self._end(held.claim) and not self._kernel.has_ended(asked.pid):
             if asked.on_lost in ("exit", "regain"):
-                asked = replace(asked, on_lost="notify" if asked.pid in self._counts else "exit")
+                asked = replace(asked, on_lost="notify" if asked.pid.serial in self._counts else "exit")
             report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, winner))

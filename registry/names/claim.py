@@ -23,7 +23,7 @@ class Claim:
     A claim to an available name has no session, and its fence is 0. It is valid until this node knows of a better owner.
     """
 
-    __slots__ = ("_leaving", "_over", "_session", "_waiting", "fence", "key", "name", "pid", "session_id")
+    __slots__ = ("_leaving", "_lost", "_over", "_session", "fence", "key", "name", "pid", "session_id")
 
     def __init__(
         self, name: object, pid: Pid, fence: int, session: Session | None, session_id: int, key: bytes = b""
@@ -36,7 +36,7 @@ class Claim:
         self._session = session
         self._over = False
         self._leaving = False
-        self._waiting: list[asyncio.Future[None]] = []
+        self._lost: asyncio.Event | None = None  # made when it is first awaited
 
     @property
     def scope(self) -> Scope:
@@ -54,15 +54,9 @@ class Claim:
 
     async def lost(self) -> None:
         """Return when the claim is lost, or has ended because of `unregister` or the exit of the process."""
-        if self._over:
-            return
-        over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(over)
-        try:
-            await over
-        finally:
-            if over in self._waiting:
-                self._waiting.remove(over)
+        if not self._over:
+            self._lost = self._lost or asyncio.Event()
+            await self._lost.wait()
 
     @property
     def leaving(self) -> bool:
@@ -83,10 +77,8 @@ class Claim:
         if self._over:
             return False
         self._over = True
-        for waiting in self._waiting:
-            if not waiting.done():
-                waiting.set_result(None)
-        self._waiting.clear()
+        if self._lost is not None:
+            self._lost.set()
         return True
 
     def __repr__(self) -> str:

@@ -3,10 +3,10 @@
 import logging
 from collections.abc import Awaitable
 from contextvars import Context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from inspect import isawaitable
 
-from quorate.core import MonitorRef, ProcessNode
+from quorate.core import ProcessNode
 from quorate.registry.errors import ClaimLost
 from quorate.registry.tasks import BackgroundTasks
 
@@ -24,14 +24,6 @@ class Held:
     asked: RegistrationRequest
     attempt: int = 0
     in_doubt: bool = False  # the store may or may not have other metadata
-
-
-@dataclass(slots=True, eq=False)
-class Owner:
-    """A process of this node that has names, or may have: the monitor of it, and the keys."""
-
-    monitor: MonitorRef
-    keys: dict[bytes, None] = field(default_factory=dict)  # in the order of registration
 
 
 def report_lost(

@@ -88,7 +88,8 @@ def scope_of(name: object, scope: Scope | None) -> Scope:
 
 def key_of(name: object, namespace: str = "") -> bytes:
     """The key of a name, typed or not, in either scope. Raises `EncodeError`, `TooLarge`."""
-    return NAMES + encode_name(qualified(namespace, term_of(name)))
+    term = name.key if isinstance(name, Name) else name
+    return NAMES + encode_name(qualified(namespace, term) if namespace else term)
 
 
 def want_key_of(key: bytes) -> bytes:

@@ -302,6 +302,10 @@ class Registry(Lookups):
             claim for names in self._scopes.values() for claim in names.claims() if claim.key.startswith(head)
         ]
 
+    def rows(self) -> int:
+        """How many memberships and available names this node keeps, its own and copies."""
+        return self._replicator.own.size() + sum(rows.size() for rows in self._replicator.copies())
+
     async def close(self) -> None:
         """Stop the registry. Its claims end now; strong names disappear with the session, the others with the links."""
         await self._router.close()

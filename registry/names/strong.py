@@ -30,7 +30,6 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import (
-    Down,
     EncodeError,
     Pid,
     ProcessNode,
@@ -46,7 +45,7 @@ from quorate.registry.session import session_id
 from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim, ClaimRegained
-from .held import Held, Owner, report_lost
+from .held import Held, report_lost
 from .registration import (
     Doubt,
     Doubts,
@@ -69,6 +68,7 @@ log = logging.getLogger("quorate.registry")
 
 # After these, a transaction may have been carried out, or may still be. A coroutine is closed if its process does not exit in time.
 UNSETTLED = (OutcomeUnknown, asyncio.CancelledError, GeneratorExit)
+_UNENCODABLE = suppress(EncodeError, TooLarge)
 RETRY_S = 0.2
 GROUP = OPS_LIMIT // 2  # names in one transaction, each with two conditions
 GROUP_BYTES = 256 * 1024
@@ -86,7 +86,8 @@ class StrongNames(StrongReads):
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()
         self._attempts = itertools.count(1)
-        self._owners: dict[Pid, Owner] = {}
+        self._owners: dict[int, dict[bytes, None]] = {}  # the keys of each process, by its serial
+        self._kernel.exit_hooks.append((self._owners, self._process_down))
         self._to_regain: dict[bytes, Held] = {}  # lost names that are to be registered again
         self._regainer: asyncio.Task[None] | None = None
         self._removals = Removals(store, self._clock, tasks.start)
@@ -124,7 +125,7 @@ class StrongNames(StrongReads):
             for index, (key, asked) in enumerate(wanted):
                 if self._turns.is_taken(key) or self._store.peek(key).value is not None:
                     continue
-                with suppress(EncodeError, TooLarge):
+                with _UNENCODABLE:
                     attempt = next(self._attempts)
                     value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
                     if (size_bytes := size_bytes + len(key) + len(value)) <= GROUP_BYTES:
@@ -324,8 +325,6 @@ class StrongNames(StrongReads):
         self.watchers.close()
         self._watch.cancel()
         self._session_watch.cancel()
-        for owner in self._owners.values():
-            self._node.unwatch(owner.monitor)
         self._owners.clear()
         for held in list(self._held.values()):
             held.claim.end()
@@ -492,10 +491,7 @@ class StrongNames(StrongReads):
             del self._to_regain[key]
             self._node.send(pid, ClaimRegained(claim.name, fence, claim))
         self._held[key] = Held(claim, asked, attempt)
-        owner = self._owners.get(pid)
-        if owner is None:
-            owner = self._owners[pid] = Owner(self._node.watch(pid, self._process_down))
-        owner.keys[key] = None
+        self._owners.setdefault(pid.serial, {})[key] = None
         return claim
 
     def _forget(self, key: bytes, claim: Claim) -> bool:
@@ -503,12 +499,11 @@ class StrongNames(StrongReads):
         held = self._held.get(key)
         if held is not None and held.claim is claim:
             del self._held[key]
-            owner = self._owners.get(claim.pid)
-            if owner is not None:
-                owner.keys.pop(key, None)
-                if not owner.keys:
-                    self._node.unwatch(owner.monitor)
-                    del self._owners[claim.pid]
+            keys = self._owners.get(claim.pid.serial)
+            if keys is not None:
+                keys.pop(key, None)
+                if not keys:
+                    del self._owners[claim.pid.serial]
         return claim.end()
 
     def _give_up(self, key: bytes, claim: Claim) -> None:
@@ -519,18 +514,16 @@ class StrongNames(StrongReads):
     # Processes
 
     def _is_dead_here(self, pid: Pid) -> bool:
-        here = pid.node == self._node.name and pid.creation == self._node.creation
-        return here and self._kernel.find(pid) is None
+        """Whether a process that was registered on this node is dead."""
+        return pid.serial not in self._kernel.cells
 
-    def _process_down(self, down: Down) -> None:
+    def _process_down(self, pid: Pid) -> None:
         def give_up(key: bytes) -> None:
             held = self._held.get(key)
-            if held is not None and held.claim.pid == down.pid:
+            if held is not None and held.claim.pid == pid:
                 self._give_up(key, held.claim)
 
-        owner = self._owners.pop(down.pid, None)
-        if owner is not None:
-            self._backlog.add(give_up, owner.keys)
+        self._backlog.add(give_up, self._owners.pop(pid.serial, ()))
 
     # Internal
 

@@ -165,6 +165,20 @@ _ALL = (
         "registry",
     ),
     PlantedBug(
+        "members-outlive-their-exit",
+        "a copy of another node's groups ignores the removals that it has missed while the link was lost",
+        process.members_outlive_their_exit,
+        "groups",
+        faults="partition",
+    ),
+    PlantedBug(
+        "conflict-without-merge",
+        "the loser of a conflict about an available name exits before its state is merged",
+        process.conflict_without_merge,
+        "groups",
+        faults="partition",
+    ),
+    PlantedBug(
         "acts-after-its-lease",
         "an owner does not check the clock before it acts, so its claim is valid until it is notified of the loss",
         process.acts_after_its_lease,

@@ -18,6 +18,9 @@ from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim
+from quorate.registry.groups.group_machine import Page
+from quorate.registry.groups.replicator import Replicator
+from quorate.registry.names.available import AvailableNames
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.parking import ParkedState, Parking
@@ -57,6 +60,25 @@ def name_stays_with_the_dead() -> Planted:
         self._forget(key, claim)
 
     return patch.object(StrongNames, "_give_up", give_up)
+
+
+def members_outlive_their_exit() -> Planted:
+    """A copy that catches up after a lost link gets the new rows, but not the removals."""
+    apply = Replicator._apply
+
+    async def forgetful(self: Replicator, peer: Any, page: Page) -> None:
+        await apply(self, peer, page if peer.visible else page._replace(removed=[]))
+
+    return patch.object(Replicator, "_apply", forgetful)
+
+
+def conflict_without_merge() -> Planted:
+    """The loser of a conflict takes its merge for done."""
+
+    async def done(self: AvailableNames, asked: RegistrationRequest) -> bool:
+        return True
+
+    return patch.object(AvailableNames, "_try_to_merge", done)
 
 
 def acts_after_its_lease() -> Planted:

@@ -4,7 +4,7 @@ So a change of the library that leaves a planted bug without effect is noticed h
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
@@ -27,6 +27,7 @@ from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
 from quorate.core import Dependents, Pid, Process, ProcessControl
 from quorate.core.processes.calls import PendingCall
+from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim
@@ -46,6 +47,7 @@ from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put
 from tests.core.nodes import A, B
 from tests.core.nodes import World as ProcessWorld
+from tests.registry.groups.support import Box, member, merge, on, owner
 from tests.support import ManualClock, SeededEntropy, run
 
 from .bugs import BUGS
@@ -465,7 +467,49 @@ def the_loss_of_a_link_is_told_to_monitors() -> bool:
     return len(told) == 1
 
 
+def after_a_partition(before: Callable[[Simulation], Awaitable[Callable[[], Awaitable[bool]]]]) -> bool:
+    """Run `before` on two nodes, heal them, and run the check that it has returned."""
+
+    async def main() -> bool:
+        async with Simulation(seed=1, nodes=2) as sim:
+            await sim.run_for(2)
+            check = await before(sim)
+            sim.heal()
+            await sim.run_for(3)
+            return await check()
+
+    return simulate(main)
+
+
+def a_member_that_exits_during_a_partition_is_gone() -> bool:
+    async def before(sim: Simulation) -> Callable[[], Awaitable[bool]]:
+        ref = await member(sim, "n2")
+        await sim.run_for(1)
+        sim.isolate("n2")
+        await sim.run_for(4)
+        sim.node("n2").exit(ref.pid, "kill")
+        return lambda: on(sim, "n1", lambda node: not node.groups.members("g"))
+
+    return after_a_partition(before)
+
+
+def the_loser_of_a_conflict_is_merged() -> bool:
+    async def before(sim: Simulation) -> Callable[[], Awaitable[bool]]:
+        sim.isolate("n2")
+        winner, loser = [await owner(sim, name, "x", scope="available", merge=merge) for name in sim.names]
+        await loser.call(Box.add, 1)
+
+        async def check() -> bool:
+            return await winner.call(Box.read) == [1]
+
+        return check
+
+    return after_a_partition(before)
+
+
 RIGHT: dict[str, Callable[[], bool]] = {
+    "members-outlive-their-exit": a_member_that_exits_during_a_partition_is_gone,
+    "conflict-without-merge": the_loser_of_a_conflict_is_merged,
     "vote-not-stored": a_vote_is_written,
     "acknowledged-before-replication": an_entry_that_one_has_is_not_committed,
     "old-entries-committed-by-counting": an_entry_of_an_earlier_term_waits_for_one_of_this_term,

@@ -10,7 +10,8 @@ from weakref import WeakValueDictionary
 
 from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
 from quorate.core.processes.calls import Origin, Request
-from quorate.core.processes.kernel import Kernel, node_itself
+from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.local_names import node_itself
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.values.address import NodeName
 from quorate.core.values.pid import SHUTDOWN, Pid
