@@ -376,7 +376,8 @@ class RemoteProcesses:
 
     def has_ended(self, target: Pid) -> bool:
         """See `Remote`."""
-        return target in self.incoming.ended
+        ended = self.incoming.ended
+        return bool(ended) and target in ended
 
     def _not_linked(self, node: str) -> NotConnected:
         return NotConnected(f"{self.forbidden(node) or f'there is no link to {node}'}, so nothing was sent")

@@ -13,7 +13,7 @@ from .name_ref import Address, Names
 from .registration import RegistrationRequest, Scope
 from .strong import GROUP
 
-UNDER_WAY = 8  # groups
+UNDER_WAY = 16  # groups
 
 Prepared = tuple[Address, RegistrationRequest] | QuorateError  # or why it cannot be registered
 Result = Claim | QuorateError

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, overload
 from quorate.consensus import Cached
 from quorate.core import ConfigError, GenServer, ProcessNode, Ref, timeout
 from quorate.registry.groups.changes import Changes
-from quorate.registry.records.keys import NAMES, SEPARATOR, encode_prefix, unqualified
+from quorate.registry.records.keys import NAMES, encode_prefix, qualified, unqualified
 
 from .available import AvailableNames
 from .name_ref import Address, NameRef, NameRouter, Names
@@ -74,13 +74,13 @@ class Lookups:
     def peek(self, name: object, *, scope: Scope | None = None) -> Cached[Ref[Any] | None]: ...
     def peek(self, name: object, *, scope: Scope | None = None) -> Cached[Ref[Any] | None]:
         """Return the owner according to this node's copy, and the maximum age of that copy in seconds (available scope: inf)."""
-        strong, text = self._strong, None
-        term = name.key if type(name) is Name and name.scope == "strong" else name
-        if type(term) is str and scope is None and not (self._namespace and term.startswith("\0")):
-            text = f"{self._namespace}{SEPARATOR}{term}" if self._namespace else term
-            known = strong.refs.get(text)
-            if known is not None and not self._kernel.has_ended(known.pid):
-                return _cached((known, strong.age_s()))
+        strong = self._strong
+        text = (
+            name if type(name) is str and scope is None and not self._namespace else self._text(name, scope)
+        )
+        known = strong.refs.get(text)
+        if known is not None and not self._kernel.has_ended(known.pid):
+            return _cached((known, strong.age_s()))
         scope, key = self._address(name, scope)
         names = self._scopes[scope]
         owner = names.peek_owner(key)
@@ -183,6 +183,11 @@ class Lookups:
 
     def _address(self, name: object, scope: Scope | None) -> Address:
         return scope_of(name, scope), key_of(name, self._namespace)
+
+    def _text(self, name: object, scope: Scope | None) -> str | None:
+        """The full text of a strong name, if it has one."""
+        term = qualified(self._namespace, term_of(name)) if scope_of(name, scope) == "strong" else None
+        return term if type(term) is str else None
 
     def _prefix(self, prefix: str) -> bytes:
         return NAMES + encode_prefix(prefix, self._namespace)

@@ -18,9 +18,7 @@ class StrongReads:
 
     def __init__(self, node: ProcessNode, store: Store) -> None:
         self.watchers = Watchers()
-        self.refs: dict[
-            str, Ref[Any]
-        ] = {}  # results of `Registry.peek`; `_changed` removes those that are outdated
+        self.refs: dict[str | None, Ref[Any]] = {}  # results of `Registry.peek`, until their names change
         self.age_s = store.age_s
         self._node = node
         self._kernel = node.kernel

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from types import TracebackType
 
 from quorate.consensus import NoQuorum
@@ -18,7 +18,7 @@ class Line:
     `seen` is what the last registration found: the number of its attempt, and the fence of the owner at that time.
     """
 
-    waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
+    waiting: deque[asyncio.Future[None]] | None = None  # made when it is needed
     seen: tuple[int, int] = (0, 0)
 
 
@@ -67,6 +67,8 @@ class Turn:
             line = self._turns.lines[self._key] = Line()
             return line
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if line.waiting is None:
+            line.waiting = deque()
         line.waiting.append(turn)
         try:
             async with timeout(self._turns.clock, self._limit_s):

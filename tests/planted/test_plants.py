@@ -27,7 +27,6 @@ from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
 from quorate.core import Dependents, Pid, Process, ProcessControl
 from quorate.core.processes.calls import PendingCall
-from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim

@@ -188,6 +188,7 @@ def test_garbage_that_was_not_examined_is_not_set_aside() -> None:
         collector.restore()
 
 
+@pytest.mark.long
 def test_few_large_objects_are_collected_before_they_take_ever_more_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -119,6 +119,7 @@ def test_run_says_that_it_needs_a_coroutine() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.usefixtures("children_take_sigint")
+@pytest.mark.long
 def test_a_node_that_is_stopped_by_a_signal_keeps_the_state_of_its_singletons(
     tmp_path: Path, number: int
 ) -> None:

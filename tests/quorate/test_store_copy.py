@@ -136,6 +136,7 @@ def test_nodes_with_different_stores_say_that_they_are_two_clusters(
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+@pytest.mark.long
 def test_what_cannot_be_copied_as_a_whole_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,7 +81,7 @@ def ask(port: int) -> tuple[int, int] | None:
     return int(number), int(worker)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_workers_that_are_killed_in_turn_share_a_counter(tmp_path: Path) -> None:
     (tmp_path / "counting.py").write_text(APP)
     keeper_port, port = run(free_ports(RealNetwork(), RealEntropy(), 2))

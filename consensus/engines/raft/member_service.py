@@ -100,6 +100,12 @@ class MemberService:
         """The connection to this node broke."""
         self._members.pop(peer, None)
         self._snapshots.pop(peer, None)
+        # A write that succeeds gets no response, so its entry would stay until the limit is reached.
+        self._relayed = {
+            number: origins
+            for number, origins in self._relayed.items()
+            if len(origins) > 1 or origins[0][0] != peer
+        }
 
     def positions(self) -> list[int]:
         """The entries after which members will need the log when they have received their snapshots."""

@@ -56,6 +56,7 @@ def outcome() -> str:
     return repr((cluster.invariants.committed, sorted(cluster.served.items()), cluster.invariants.crashes))
 
 
+@pytest.mark.long
 def test_the_same_seed_is_the_same_schedule_in_every_process() -> None:
     """Otherwise, a failing seed could not be replayed."""
     code = f"from {__name__} import outcome; print(outcome())"

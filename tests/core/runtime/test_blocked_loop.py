@@ -226,6 +226,7 @@ def test_the_real_watch_sees_what_holds_the_loop_while_it_does(loop: str) -> Non
     run_on(loop, main)
 
 
+@pytest.mark.long
 def test_the_real_watch_counts_what_full_garbage_collections_take() -> None:
     async def main() -> None:
         clock = RealClock()

@@ -567,6 +567,7 @@ def test_what_has_no_canonical_form_is_refused(value: object) -> None:
         canonical(value)
 
 
+@pytest.mark.long
 def test_canonical_bytes_are_the_same_in_every_process() -> None:
     code = (
         "from quorate.core import canonical\n"
@@ -580,6 +581,7 @@ def test_canonical_bytes_are_the_same_in_every_process() -> None:
     assert len(seen) == 1
 
 
+@pytest.mark.long
 def test_encoded_sets_do_not_depend_on_the_hash_seed_either() -> None:
     code = "from quorate.core import Codec\nprint(Codec().encode({'x', 'y', 'z', 'w'}).hex())"
     seen = {

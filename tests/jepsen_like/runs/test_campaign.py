@@ -149,6 +149,7 @@ def test_runs_in_children_are_the_same_as_here() -> None:
         assert replace(summary, figures={}) == replace(there[seed], figures={})
 
 
+@pytest.mark.long
 def test_a_child_that_dies_costs_its_run_alone() -> None:
     results = {
         result.spec.seed: result.summary
@@ -159,6 +160,7 @@ def test_a_child_that_dies_costs_its_run_alone() -> None:
     assert results[2].command == replace(SPEC, workload="deadly", seed=2).command()
 
 
+@pytest.mark.long
 def test_a_run_that_takes_too_long_is_ended_and_unknown() -> None:
     (result,) = run_campaign(specs("endless", 1), jobs=2, modules=PLANTED, run_limit_s=0.2)
     assert result.outcome == "unknown"
@@ -171,6 +173,7 @@ def test_children_that_cannot_do_it_are_an_error_that_says_why(modules: tuple[st
         list(run_campaign(specs("deadly", 1), jobs=2, modules=modules))
 
 
+@pytest.mark.long
 def test_children_end_in_the_middle_of_a_run_when_whoever_wanted_the_results_has_enough() -> None:
     several = [*specs("registry", 1), *specs("endless", 2, 3)]
     with Workers(2, keep=Keep(), modules=PLANTED, run_limit_s=600.0) as workers:

@@ -133,6 +133,10 @@ async def test_restarts_of_a_peer_and_short_lived_members_leave_no_trace(sim: Si
         sim.node("n2").exit((await member(sim, "n2", f"{sim.now}")).pid, "kill")
     await sim.run_for(5)
     assert entries_in(sim.node("n1").registry) == before
+    stores: list[Any] = [sim.node(name).store for name in ("n1", "n2", "n3")]
+    assert sum(len(store._member_service._relayed) for store in stores) <= 4, (
+        "only requests of its last start"
+    )
     await member(sim, "n4")
     await sim.run_for(1)
     sim.kill("n4")

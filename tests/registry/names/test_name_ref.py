@@ -156,6 +156,14 @@ async def test_a_reference_can_be_sent_and_outlives_the_node_that_it_came_from(
     assert await sim.start("n2", ref.call(Box.place)) == "n3"
 
 
+@simulated(nodes=1)
+async def test_the_bytes_of_a_reference_never_change(sim: Simulation) -> None:
+    assert (
+        sim.node("n1").kernel.codec.encode(sim.node("n1").named("x"))
+        == b"\xc7\x0e\x21\x92\xa6strong\xc4\x04n/sx"
+    )
+
+
 @simulated()
 async def test_a_monitor_gets_one_down_for_the_present_owner(sim: Simulation) -> None:
     reasons: list[object] = []

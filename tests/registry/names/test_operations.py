@@ -216,7 +216,7 @@ async def test_register_many_gives_up_without_a_majority_and_adopts_what_succeed
         short, registry.register_many(((number, ref) for number in range(2000)), timeout_s=0.3)
     )
     unknown = sum(isinstance(result, OutcomeUnknown) for result in results)
-    assert 0 < unknown <= 480 and sum(isinstance(result, NoQuorum) for result in results) == 2000 - unknown
+    assert 0 < unknown <= 960 and sum(isinstance(result, NoQuorum) for result in results) == 2000 - unknown
     for other in others:
         sim.release(other, short, one_way=True)
     await sim.run_for(1)

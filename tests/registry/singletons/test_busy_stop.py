@@ -205,6 +205,7 @@ def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
     simulate(main)
 
 
+@pytest.mark.long
 def test_hundreds_of_singletons_that_wait_for_ever_do_not_prolong_each_others_time() -> None:
     async def main() -> None:
         async with Simulation(nodes=1, exports=[Polling]) as sim:

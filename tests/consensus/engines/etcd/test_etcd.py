@@ -193,6 +193,7 @@ def test_late_copies_of_the_requests_of_an_ended_session_change_nothing(tmp_path
     run(main())
 
 
+@pytest.mark.long
 def test_while_members_of_etcd_are_killed_in_turn_every_increment_counts_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, members=3, nodes=2) as cluster:
@@ -232,6 +233,7 @@ def test_while_members_of_etcd_are_killed_in_turn_every_increment_counts_once(tm
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_whose_member_of_etcd_freezes_goes_on_with_another_one(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, members=3) as cluster:
@@ -459,6 +461,7 @@ def test_a_session_is_opened_even_if_something_arrives_late(tmp_path: Path, late
     run(main())
 
 
+@pytest.mark.long
 def test_only_the_nodes_decide_when_a_session_ends(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, nodes=2) as cluster:
@@ -639,6 +642,7 @@ def test_a_node_renews_the_lease_of_its_session_when_an_hour_has_passed(tmp_path
     run(main())
 
 
+@pytest.mark.long
 def test_nodes_whose_leader_hands_over_or_dies_have_another_one(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, nodes=3) as cluster:

@@ -19,6 +19,7 @@ def test_no_schedule_breaks_an_invariant(size: int, cores: tuple[type[Core], ...
         run(size, seed, 800, cores=cores)
 
 
+@pytest.mark.long
 def test_schedules_reach_what_they_are_for() -> None:
     clusters = [run(size, seed, 800, cores=ALONE) for seed in range(100, 120) for size in (3, 5)]
     invariants = [cluster.invariants for cluster in clusters]

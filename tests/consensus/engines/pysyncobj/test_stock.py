@@ -23,5 +23,6 @@ def test_stock_pysyncobj_is_convicted() -> None:
 
 
 @pytest.mark.parametrize("store", ["raft", "pysyncobj"])
+@pytest.mark.long
 def test_the_stores_of_this_library_are_not(store: str) -> None:
     assert run(spec("WriteOnce", store)).outcome == "valid"

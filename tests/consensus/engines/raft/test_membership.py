@@ -155,6 +155,7 @@ def test_a_voter_that_is_gone_for_good_is_replaced_and_may_return(caplog: pytest
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_voter_that_only_the_leader_does_not_reach_keeps_its_vote() -> None:
     async def main() -> None:
         world = world_of("abcd")
@@ -315,6 +316,7 @@ def test_a_founder_that_was_replaced_does_not_found_another_cluster_when_it_retu
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_founders_do_not_found_another_cluster_beside_a_running_one() -> None:
     async def main() -> None:
         joining = replace(NEWCOMER, contacts=frozenset("ab"))
