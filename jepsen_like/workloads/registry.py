@@ -20,7 +20,7 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
-from quorate.registry import Claim, ClaimLost, NameTaken, NotLocal
+from quorate.registry import Claim, ClaimLost, NameTaken, NotLocal, Registry
 from quorate.registry.names.registration import key_of
 
 from .base import (
@@ -44,6 +44,13 @@ async def owner(self: Process) -> None:
     """A process that owns a name. It runs until it gets an exit signal."""
     while True:
         await self.receive()
+
+
+async def _register_in_bulk(registry: Registry, name: str, pid: Pid) -> Claim:
+    (result,) = await registry.register_many([(name, pid)])
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
 @dataclass(slots=True)
@@ -119,7 +126,9 @@ class RegistryWorkload(Workload):
 
         async def action() -> Outcome:
             try:
-                claim = await seat.node.registry.register(key, pid)
+                claim = await (_register_in_bulk if pid.serial % 3 == 0 else Registry.register)(
+                    seat.node.registry, key, pid
+                )
             except NameTaken as taken:
                 seat.node.exit(pid, "not needed")
                 return "fail", {

@@ -20,9 +20,8 @@ from math import inf
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store, StoreError, unchanged
-from quorate.core import ProcessNode, QuorateError, sleep, timeout
+from quorate.core import ProcessNode, QuorateError, node_itself, sleep, timeout
 from quorate.core.processes.calls import Request
-from quorate.core.processes.kernel import node_itself
 from quorate.registry.records.keys import sized
 from quorate.registry.records.txn_groups import TxnGroups
 
