@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
-from quorate.consensus import NoQuorum
+from quorate.consensus import NoQuorum, StoreStopped
 
 T = TypeVar("T")
 
@@ -93,6 +93,8 @@ class Changes(Generic[T]):
                     await self._take_snapshot()
                 except NoQuorum:
                     continue  # it has waited for a majority already
+                except StoreStopped:
+                    self.close()
             elif not self._queue:
                 self._news.clear()
                 await self._news.wait()

@@ -46,9 +46,7 @@ class Receiver:
     backlog: int
     when_behind: WhenBehind
     method: str = ""
-    next_number: int = (
-        0  # of the group's messages on this node: the first one that it has neither got nor missed
-    )
+    next_number: int = 0  # of the group's messages on this node: the next one that is for this member
     missed: int = 0
     left: bool = False
 

@@ -5,6 +5,7 @@ its cursor, and gets a `Page` with the changes after it. So a lost page is simpl
 gets only what it has missed.
 
 If a page is `complete`, then after `Copy.apply` and `Copy.sweep` the copy equals the rows from which that page was made.
+A copy whose cursor has passed the revision at which a row was added has that row, however often it has changed since.
 The owner remembers a bounded number of removals. A copy that is further behind is filled again from the beginning.
 """
 
@@ -117,7 +118,7 @@ class OwnRows(Rows):
         super().__init__(node, creation)
         self._kept_removals = kept_removals
         self._revision = 0
-        self._by_revision: dict[int, Row] = {}
+        self._by_revision: dict[int, Row] = {}  # each row under its `id` and its `revision`
         self._revisions: list[int] = []  # sorted: the keys of that, and some that are outdated
         self._removed: list[int] = []  # the ids of the last removed rows
         self._forgotten = 0  # removals before those
@@ -128,6 +129,7 @@ class OwnRows(Rows):
         return Cursor(self.creation, self._revision, self._forgotten + len(self._removed))
 
     def size(self) -> int:
+        """The number of rows. Those that have changed count twice."""
         return len(self._by_revision)
 
     def add(self, key: bytes, pid: Pid, metadata: bytes = b"", generation: int = 0) -> Row:
@@ -139,7 +141,8 @@ class OwnRows(Rows):
         self, row: Row, *, metadata: bytes | None = None, beats: tuple[RowId, ...] | None = None
     ) -> Row:
         """Replace a present row by a later version."""
-        self._outdate(row)
+        if row.revision != row.id:
+            self._outdate(row.revision)
         revision = self._revision + 1
         version, metadata = (row.version, row.metadata) if metadata is None else (revision, metadata)
         beats = row.beats if beats is None else beats
@@ -147,7 +150,9 @@ class OwnRows(Rows):
 
     def remove(self, row: Row) -> None:
         """Remove a present row."""
-        self._outdate(row)
+        self._outdate(row.id)
+        if row.revision != row.id:
+            self._outdate(row.revision)
         self._unindex(row)
         self._removed.append(row.id)
         kept = self._kept_removals + 2 * len(self._by_revision)
@@ -169,7 +174,8 @@ class OwnRows(Rows):
         if removals == end.removals:  # a new row may take the place of a removed one
             start = bisect_right(self._revisions, revision)
             for revision in self._revisions[start : start + steps]:
-                if (row := self._by_revision.get(revision)) is not None:
+                row = self._by_revision.get(revision)
+                if row is not None and (revision == row.id or row.id <= after.revision):  # once in a page
                     rows.append(row)
                     size_bytes -= _ROW_BYTES * (1 + len(row.beats)) + len(row.key) + len(row.metadata)
                     if size_bytes <= 0:
@@ -180,13 +186,13 @@ class OwnRows(Rows):
 
     def _append(self, row: Row) -> Row:
         self._revision = row.revision
-        self._by_revision[row.revision] = row
+        self._by_revision[row.id] = self._by_revision[row.revision] = row
         self._revisions.append(row.revision)
         self._index(row)
         return row
 
-    def _outdate(self, row: Row) -> None:
-        del self._by_revision[row.revision]
+    def _outdate(self, revision: int) -> None:
+        del self._by_revision[revision]
         if len(self._revisions) > 2 * len(self._by_revision) + 16:
             self._revisions = list(self._by_revision)
 

@@ -119,7 +119,7 @@ class Groups:
         backlog: int = BACKLOG,
         when_behind: WhenBehind = "drop",
     ) -> None:
-        """Add a process of this node to a group, until it leaves or exits. Joining again replaces the metadata and the options.
+        """Add a process of this node to a group, until it leaves or exits. Joining again replaces these three options.
 
         Published messages go into its mailbox, unless `backlog` messages wait there. Then, with `when_behind="drop"`, they are
         dropped, and the process gets `Missed` before the next one. With `"exit"`, it exits with the reason "mailbox_full".

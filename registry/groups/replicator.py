@@ -3,10 +3,10 @@
 For each peer, a task calls it with the cursor of its copy. The peer replies with the next pages as soon as it has some. So one
 reply is under way at a time, a slow node delays no other, and the pending call keeps the link open.
 
-A node that has used groups or available names follows all members of the cluster, and all nodes that it is linked with. A
-member that has not follows only the nodes that follow it. If no node uses them, nothing is sent.
+A node that has used groups or available names follows all members of the cluster, and all nodes that it is linked with. Any
+other member follows only the nodes that follow it. If no node uses them, nothing is sent.
 
-A copy is visible from when it has all changes that were made before the link, until the link is lost. Then it is kept for
+A copy is visible from when it has all rows that were there when the link was made, until the link is lost. Then it is kept for
 `KEEP_S`, for a quick return.
 """
 
@@ -69,7 +69,8 @@ class _Peer:
     name: str
     copy: Copy | None = None
     visible: bool = False
-    goal: Cursor | None = None  # from which on the copy is visible
+    goal: Cursor | None = None  # from which on the copy has all rows
+    complete: Cursor | None = None  # of the last complete page
     seen_at: float = 0.0  # when it was last visible
     failures: int = 0  # of calls, in all
     late: bool = False  # it has not answered a barrier in time, nor since
@@ -272,11 +273,12 @@ class Replicator:
             except (Busy, ResultLost):  # a send queue is full, but the link works
                 await sleep(self._clock, PAUSE_S)
             except QuorateError as error:
-                if isinstance(error, DecodeError):
-                    self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
                 peer.failures += 1
                 self._set_visible(peer, False)
                 peer.progress.set()
+                if isinstance(error, DecodeError):  # the peer's own calls must not hasten the next one
+                    self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
+                    await sleep(self._clock, RETRY_S)
                 if not await self._wait_to_retry(peer):
                     del self._peers[peer.name]
                     return
@@ -323,13 +325,16 @@ class Replicator:
         changed = peer.copy.apply(page)
         if peer.visible:
             self._report(peer.copy, changed)
-        # If the rows change faster than they are copied, no page is complete.
-        if page.complete or (not peer.visible and page.cursor.includes(peer.goal)):
+        if page.cursor.includes(
+            peer.goal
+        ):  # if the rows change faster than they are copied, no page is complete
             while removed := peer.copy.sweep(SLICE):
                 if peer.visible:
                     self._report(peer.copy, removed)
                 await asyncio.sleep(0)
             self._set_visible(peer, True)
+        if page.complete:
+            peer.complete = page.cursor
         peer.progress.set()
 
     def _set_visible(self, peer: _Peer, visible: bool) -> None:
@@ -402,8 +407,9 @@ class Replicator:
         if self._closed:
             raise StoreStopped(f"{self._node.name} has stopped; nothing happened")
         self.refreshed = True
-        for peer, barrier in barriers.items():
-            peer.late = peer.late or not barrier.done()
+        if timeout_s is not None and timeout_s >= PATIENCE_S:
+            for peer, barrier in barriers.items():
+                peer.late = peer.late or not barrier.done()
         return [peer for peer, barrier in barriers.items() if not (barrier.done() and barrier.result())]
 
     def _next_barrier(self, peer: _Peer) -> "asyncio.Future[bool]":
@@ -433,14 +439,14 @@ class Replicator:
         peer.sent_barrier = None
 
     async def _catch_up(self, peer: _Peer) -> bool:
-        """Ask a peer for its cursor, and wait until the copy has reached it. Returns False if the copying fails."""
+        """Ask a peer for its cursor, and wait for a complete page from then on. Returns False if the copying fails."""
         match await self._call(peer, CURSOR):
             case [int(creation), int(revision), int(removals), *_] if self._peers.get(peer.name) is peer:
                 goal, failures = Cursor(creation, revision, removals), peer.failures
             case _:
                 return False
         peer.wake.set()
-        while not (peer.visible and peer.copy is not None and peer.copy.cursor.includes(goal)):
+        while not (peer.visible and peer.complete is not None and peer.complete.includes(goal)):
             if peer.failures > failures:
                 return False
             peer.progress.clear()

@@ -20,7 +20,8 @@ class Claim:
 
     The fence is the store's revision at which the name was registered. It grows from owner to owner.
 
-    A claim to an available name has no session, and its fence is 0. It is valid until this node knows of a better owner.
+    A claim to an available name has no session, and its fence is 0. It is invalid from a lost conflict on, and becomes valid
+    again only if the winner is gone before the merge.
     """
 
     __slots__ = ("_leaving", "_lost", "_over", "_session", "fence", "key", "name", "pid", "session_id")

@@ -256,7 +256,8 @@ class NameRouter:
             with news as changed, suppress(TimeoutError):
                 async with timeout(self._clock, RETRY_S):
                     await changed.wait()
-        return names.peek_owner(address[1]) or (await self.wait_for(address)).pid
+        known = None if names.watchers.closed else names.peek_owner(address[1])
+        return known or (await self.wait_for(address)).pid
 
     def _no_owner(
         self, address: Address, timeout_s: float | None, refusal: QuorateError | None

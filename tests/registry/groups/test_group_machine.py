@@ -82,6 +82,16 @@ def test_a_copy_is_right_after_each_complete_page_and_never_loses_a_row_that_sta
     assert content(copy) == content(own)
 
 
+def test_a_row_that_keeps_changing_is_copied_in_its_turn() -> None:
+    own, copy = OwnRows("a", 1), Copy("a", 1)
+    rows = [own.add(b"g", Pid("a", 1, serial)) for serial in range(1, 11)]
+    goal = own.cursor
+    while not copy.cursor.includes(goal):
+        rows = [own.update(row, metadata=b"new") for row in rows]
+        fetch(own, copy, size_bytes=1)
+    assert len(copy.groups[b"g"]) == 10
+
+
 def test_a_copy_that_was_cut_off_gets_only_what_differs() -> None:
     own, copy = OwnRows("a", 1), Copy("a", 1)
     rows = [own.add(b"name/%05d" % number, Pid("a", 1, number), generation=1) for number in range(5000)]

@@ -547,3 +547,57 @@ async def test_one_wrong_message_of_a_peer_does_no_lasting_harm(sim: Simulation,
     await member(sim, "n2")
     await sim.run_for(10)
     assert len(await pids(sim, "n1")) == 2 and await sim.start("n1", groups.sync()) == [] and len(calls) < 100
+
+
+@simulated(nodes=2)
+async def test_sync_returns_only_with_the_metadata_that_was_set_before_or_a_later_one(
+    sim: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replicator, "PAGES", 1)
+    here, there, refs = (
+        sim.node("n1").groups,
+        sim.node("n2").groups,
+        [await member(sim, "n2") for _ in range(30)],
+    )
+    await sim.start("n1", here.sync())
+    sim.link("n2", "n1").latency_s = 0.05
+
+    async def change() -> None:
+        for number in range(2):
+            for ref in refs:
+                there.join("g", ref, metadata=[number, bytes(16_000)])
+            await asyncio.sleep(0.1)
+
+    sim.start("n2", change())
+    assert await sim.start("n1", here.sync()) == []
+    assert None not in [one.metadata for one in here.members("g")]
+
+
+@simulated(nodes=2)
+async def test_an_impatient_sync_does_not_spoil_look_ups(sim: Simulation) -> None:
+    async def look() -> list[object]:
+        await groups.sync(timeout_s=0)
+        return await groups.names()
+
+    groups = sim.node("n1").groups
+    await sim.start("n1", groups.sync())
+    sim.link("n2", "n1").latency_s = 0.05
+    await member(sim, "n2")
+    assert await sim.start("n1", look()) == ["g"]
+
+
+@simulated()
+async def test_a_watch_that_is_catching_up_ends_quietly_with_its_node(sim: Simulation) -> None:
+    async def watch() -> None:
+        async with sim.node("n1").groups.watch("g") as changes:
+            async for _ in changes:
+                pass
+
+    await member(sim, "n2")
+    watching = sim.start("n1", watch())
+    await sim.run_for(1)
+    sim.pause("n3")
+    sim.kill("n2")
+    await sim.run_for(0.1)
+    await sim.start("n1", sim.node("n1").registry.close())
+    await watching

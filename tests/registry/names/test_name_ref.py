@@ -234,3 +234,14 @@ async def test_the_last_casts_of_a_node_that_closes_are_sent_or_logged(
     await sim.stop("n5", drain_s=None)
     await sim.run_for(1)
     assert await process.call(Box.read) == ["last"] and "the name 'nobody' was dropped" in caplog.text
+
+
+@simulated(nodes=5, members=2)
+async def test_a_call_without_a_time_limit_ends_with_its_node(sim: Simulation) -> None:
+    await owner(sim, "n4", "x")
+    sim.cut("n4", "n5")
+    calling = sim.start("n5", sim.node("n5").named(Name(Box, "x")).within(None).call(Box.read))
+    await sim.run_for(1)
+    await sim.start("n5", sim.node("n5").registry.close())
+    await sim.run_for(1)
+    assert calling.done() and isinstance(calling.exception(), NotConnected)
