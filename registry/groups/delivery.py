@@ -221,9 +221,8 @@ class Delivery:
         while group.queue:
             message, number, size_bytes, exclude = group.queue[0]
             for receiver in group.all():
-                if (
-                    receiver.next_number <= number and not receiver.left
-                ):  # otherwise it was no member then, or is none now
+                # Only for those that were members when it was published, and still are.
+                if receiver.next_number <= number and not receiver.left:
                     receiver.missed += number - receiver.next_number
                     receiver.next_number = number + 1
                     if receiver.cell.pid.serial != exclude:

@@ -315,11 +315,8 @@ class Groups:
         offers = []
         for node, answer in answers.values.items():
             match answer:
-                case [
-                    int(load),
-                    Pid() as pid,
-                    *_,
-                ]:  # among nodes with equal loads, each wins in proportion to its members
+                case [int(load), Pid() as pid, *_]:
+                    # Among nodes with equal loads, each wins in proportion to its members.
                     offers.append((load, -(random() ** (1 / sizes[node])), pid))
         return Ref(self._kernel, min(offers)[2]) if offers else self.pick(group)
 

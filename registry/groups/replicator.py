@@ -325,9 +325,8 @@ class Replicator:
         changed = peer.copy.apply(page)
         if peer.visible:
             self._report(peer.copy, changed)
-        if page.cursor.includes(
-            peer.goal
-        ):  # if the rows change faster than they are copied, no page is complete
+        # If the rows change faster than they are copied, no page is complete.
+        if page.cursor.includes(peer.goal):
             while removed := peer.copy.sweep(SLICE):
                 if peer.visible:
                     self._report(peer.copy, removed)
@@ -424,9 +423,8 @@ class Replicator:
         while (barrier := peer.barrier) is not None:
             peer.sent_barrier, peer.barrier = barrier, None
             caught_up = None
-            while (
-                caught_up is None
-            ):  # the question is repeated, so that one wrong answer does not block all later barriers
+            # The question is repeated, so that one wrong answer does not block all later barriers.
+            while caught_up is None:
                 try:
                     async with timeout(self._clock, self._kernel.config.call_timeout_s):
                         caught_up = await self._catch_up(peer)

@@ -132,9 +132,8 @@ class _HeldCast:
     deadline: float
 
 
-Held = deque[
-    _HeldCast | asyncio.Event
-]  # for one name; an event lets a call go on that was made after the casts before it
+Held = deque[_HeldCast | asyncio.Event]
+"""What waits for the owner of one name. An event stands for a call, which must not overtake the casts before it."""
 
 
 class NameRouter:
@@ -234,9 +233,8 @@ class NameRouter:
     ) -> Any:
         if owner.node == self.kernel.name:
             return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
-        if not self._node.is_linked(
-            owner.node
-        ):  # otherwise a timeout could not tell whether the call has left
+        # If the call waited for the link, a timeout could not tell whether it has been sent.
+        if not self._node.is_linked(owner.node):
             self._node.reaches(owner.node, owner.creation)
             why = self._node.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")

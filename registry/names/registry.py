@@ -43,9 +43,8 @@ from .strong import RETRY_S, StrongNames
 
 S = TypeVar("S", bound=GenServer)
 Merge = Callable[[Ref[Any], Ref[Any]], Awaitable[object]]
-Wanted = (
-    tuple[object, Ref[Any] | Pid] | tuple[object, Ref[Any] | Pid, object]
-)  # a name, its process, metadata
+Wanted = tuple[object, Ref[Any] | Pid] | tuple[object, Ref[Any] | Pid, object]
+"""A name, its process, and perhaps its metadata."""
 
 
 class Options(TypedDict, total=False):

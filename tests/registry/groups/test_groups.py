@@ -601,3 +601,18 @@ async def test_a_watch_that_is_catching_up_ends_quietly_with_its_node(sim: Simul
     await sim.run_for(0.1)
     await sim.start("n1", sim.node("n1").registry.close())
     await watching
+
+
+@simulated(nodes=5, members=2)
+async def test_a_hidden_node_gets_no_rows_until_it_uses_groups_and_then_takes_part(sim: Simulation) -> None:
+    first = await member(sim, "n4")
+    await sim.stop("n5")
+    sim.configure("n5", topology="hidden")
+    sim.restart("n5")
+    hidden = await sim.up("n5")
+    await member(sim, "n1", "on a voter")
+    await sim.run_for(2)
+    assert hidden.registry.rows() == 0
+    second = await member(sim, "n5")
+    await sim.run_for(2)
+    assert await pids(sim, "n4") == await pids(sim, "n5") == [first.pid, second.pid]
