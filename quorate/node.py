@@ -574,7 +574,7 @@ class Node(ProcessNode):
 
     def _census(self) -> tuple[int, int]:
         processes = 0 if self._kernel is None else len(self._kernel.cells)
-        rows = 0 if self._registry is None else self._registry.rows()
+        rows = 0 if self._registry is None else self._registry.row_count()
         return processes, rows if self._store is None else rows + self._store.status().keys
 
     def _look_for_garbage(self) -> None:

@@ -23,7 +23,7 @@ from .errors import (
     StateUnavailable,
 )
 from .groups.changes import Change, Changes
-from .groups.delivery import Missed
+from .groups.fanout import Missed
 from .groups.groups import GroupMember, Groups
 from .groups.topic import Subscriber, Topic
 from .names.claim import Claim, ClaimRegained

@@ -36,7 +36,7 @@ from quorate.registry.records.keys import decode_name, encode_name, encode_prefi
 from quorate.registry.tasks import BackgroundTasks
 
 from .changes import Changes, Snapshot, Watchers
-from .delivery import LOAD, Delivery, Receiver, WhenBehind
+from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row, Rows
 from .replicator import PATIENCE_S, Replicator
 from .topic import GroupName, Subscriber, Topic
@@ -94,7 +94,7 @@ class Groups:
         self._node = node
         self._kernel = node.kernel
         self._replicator = replicator
-        self._delivery = Delivery(node, replicator, tasks)
+        self._fanout = Fanout(node, replicator, tasks)
         self._watched = _Watched(replicator)
         self._namespace = ""
 
@@ -143,7 +143,7 @@ class Groups:
             raise ConfigError(f"when_behind must be one of {get_args(WhenBehind)}, not {when_behind!r:.100}")
         cell = local_cell(self._kernel, process)
         key, data = self._key(group), self._replicator.encode_metadata(metadata)
-        self._delivery.add(key, Receiver(cell, _term(group), backlog, when_behind, method))
+        self._fanout.add(key, Receiver(cell, _term(group), backlog, when_behind, method))
         row = self._own_row(key, cell.pid)
         if row is None:
             self._replicator.add(key, cell.pid, data)
@@ -204,13 +204,13 @@ class Groups:
         queue is full miss it. Raises `EncodeError` and `TooLarge` if there are members on other nodes, and `TypeError` if the
         message is not of the topic's kind; then nothing was sent.
         """
-        return self._delivery.publish(self._key_for(group, message), message, _pid(exclude))
+        return self._fanout.publish(self._key_for(group, message), message, _pid(exclude))
 
     async def publish_patiently(
         self, group: Topic[T] | GroupName, message: T, *, exclude: Ref[Any] | Pid | None = None
     ) -> int:
         """Like `publish`, but wait for room in the send queues, and let other tasks run. It does not wait for slow members."""
-        return await self._delivery.publish_patiently(self._key_for(group, message), message, _pid(exclude))
+        return await self._fanout.publish_patiently(self._key_for(group, message), message, _pid(exclude))
 
     @overload
     def subscribe(

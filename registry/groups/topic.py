@@ -9,7 +9,7 @@ from typing import Any, Generic, Self, TypeVar, cast, get_origin
 
 from quorate.core import NotCallable, Pid, ProcessNode, Request, start_proxy
 
-from .delivery import Missed
+from .fanout import Missed
 
 T = TypeVar("T")
 

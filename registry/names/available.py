@@ -1,4 +1,4 @@
-"""The available scope: names that both sides of a partition go on registering. They are rows, copied as those of groups.
+"""The available scope: names that both sides of a partition go on registering. They are stored and copied as groups are.
 
 Each node has at most one row for a name. Of the rows that a node sees, the first by (generation, node) is the owner. A new row
 gets a higher generation than all that its node knows, so an earlier owner comes before one that replaced it during a partition.
@@ -8,7 +8,7 @@ its own row, or it lists the others in `Row.beats`, and their nodes withdraw the
 and no process loses to one whose node knows that it is dead.
 
 A loser's claim is invalid before its `merge` begins. So calls by name either are in its mailbox by then, or go to the winner.
-A process exits only with its last name, because the winner of one conflict may be the loser of another.
+A loser exits only if it has no other available name, because it may be the winner of another conflict.
 """
 
 import asyncio

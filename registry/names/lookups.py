@@ -66,7 +66,7 @@ class Lookups:
     ) -> Entry | None:
         """Like `whereis`, but with the fence and the metadata."""
         scope, key = self._address(name, scope)
-        return self._own(await self._scopes[scope].lookup(key, timeout_s))
+        return self._unqualified(await self._scopes[scope].lookup(key, timeout_s))
 
     @overload
     def peek(self, name: Name[S]) -> Cached[Ref[S] | None]: ...
@@ -138,7 +138,7 @@ class Lookups:
         items, _ = await names.snapshot(self._prefix(prefix), timeout_s)
         entries: list[Entry] = []
         for count, (_, item) in enumerate(items, 1):
-            if (entry := self._own(names.living(item))) is not None:
+            if (entry := self._unqualified(names.living(item))) is not None:
                 entries.append(entry)
             if count % SLICE == 0:
                 await asyncio.sleep(0)
@@ -147,7 +147,9 @@ class Lookups:
     def peek_names(self, prefix: str = "", *, scope: Scope = "strong") -> Cached[list[Entry]]:
         """Like `names`, from this node's copy."""
         names = self._scopes[scope_of(None, scope)]
-        return Cached([self._own(entry) for entry in names.peek_all(self._prefix(prefix))], names.age_s())
+        return Cached(
+            [self._unqualified(entry) for entry in names.peek_all(self._prefix(prefix))], names.age_s()
+        )
 
     async def page(
         self,
@@ -166,7 +168,9 @@ class Lookups:
             raise ConfigError(f"limit must be from 1 to {PAGE_LIMIT}, not {limit}")
         names: Any = self._scopes[scope_of(None, scope)]
         items = await names.page(self._prefix(prefix), after or b"", limit + 1, timeout_s)
-        entries = [self._own(entry) for _, item in items[:limit] if (entry := names.living(item)) is not None]
+        entries = [
+            self._unqualified(entry) for _, item in items[:limit] if (entry := names.living(item)) is not None
+        ]
         return Page(entries, items[limit - 1][0] if len(items) > limit else None)
 
     def watch(self, prefix: str = "", *, scope: Scope = "strong") -> Changes[Entry]:
@@ -178,7 +182,10 @@ class Lookups:
         names: Any = self._scopes[scope_of(None, scope)]
         head = self._prefix(prefix)
         return Changes(
-            names.watchers, head, partial(names.snapshot, head), lambda item: self._own(names.entry(item))
+            names.watchers,
+            head,
+            partial(names.snapshot, head),
+            lambda item: self._unqualified(names.entry(item)),
         )
 
     def _address(self, name: object, scope: Scope | None) -> Address:
@@ -193,10 +200,10 @@ class Lookups:
         return NAMES + encode_prefix(prefix, self._namespace)
 
     @overload
-    def _own(self, entry: Entry) -> Entry: ...
+    def _unqualified(self, entry: Entry) -> Entry: ...
     @overload
-    def _own(self, entry: Entry | None) -> Entry | None: ...
-    def _own(self, entry: Entry | None) -> Entry | None:
+    def _unqualified(self, entry: Entry | None) -> Entry | None: ...
+    def _unqualified(self, entry: Entry | None) -> Entry | None:
         """With the name that it has in this namespace."""
         if entry is None or not self._namespace:
             return entry

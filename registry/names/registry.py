@@ -301,7 +301,7 @@ class Registry(Lookups):
             claim for names in self._scopes.values() for claim in names.claims() if claim.key.startswith(head)
         ]
 
-    def rows(self) -> int:
+    def row_count(self) -> int:
         """How many memberships and available names this node keeps, its own and copies."""
         return self._replicator.own.size() + sum(rows.size() for rows in self._replicator.copies())
 

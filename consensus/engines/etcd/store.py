@@ -175,11 +175,9 @@ class EtcdStore:
         self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None
     ) -> list[KeyValue]:
         self._check_running()
-        first, end = (
-            self._prefix + KEYS + max(prefix, after + b"\0" * bool(after)),
-            self._prefix + KEYS + prefix,
-        )
-        request = rpc.RangeRequest(key=first, range_end=successor(end), limit=limit)
+        root = self._prefix + KEYS
+        first = prefix if not after or after < prefix else after + b"\0"  # the next key after it
+        request = rpc.RangeRequest(key=root + first, range_end=successor(root + prefix), limit=limit)
         deadline = self._deadline(timeout_s)
         async with self._turn(deadline):
             found = await self._connection.read(

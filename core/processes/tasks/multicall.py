@@ -33,8 +33,8 @@ class Results(Generic[K, R]):
     """The results of one call to many nodes or processes. Each is in exactly one of these, in the order of the calls.
 
     * `values`: what the function returned.
-    * `failed`: the function raised (`RemoteError`, or its error for the caller), its result could not be sent (`ResultLost`), or it was not started
-      (`NoProcess`, `NotConnected`, `NotCallable`, `CallCycle`, `Busy`, `EncodeError`, `TooLarge`).
+    * `failed`: the function raised (`RemoteError`, or its error for the caller), its result could not be sent (`ResultLost`),
+      or it was not started (`NoProcess`, `NotConnected`, `NotCallable`, `CallCycle`, `Busy`, `EncodeError`, `TooLarge`).
     * `unknown`: the function may have done nothing, a part or all of its work (`CallTimeout`, `NodeDown`, `CalleeExited`).
     """
 

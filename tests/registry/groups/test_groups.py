@@ -27,7 +27,7 @@ from quorate import (
 )
 from quorate.core import Request, node_itself
 from quorate.jepsen_like import Simulation
-from quorate.registry.groups import delivery, replicator
+from quorate.registry.groups import fanout, replicator
 from quorate.registry.groups.replicator import KEEP_S
 
 from .support import Box, alive, box, entries_in, member, on, simulated
@@ -235,7 +235,7 @@ async def test_a_full_send_queue_costs_only_the_members_of_its_node_or_the_time_
 
 @simulated(nodes=1)
 async def test_the_queue_of_a_group_is_bounded(sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delivery, "QUEUE_LIMIT", 2)
+    monkeypatch.setattr(fanout, "QUEUE_LIMIT", 2)
     refs = [await member(sim, "n1") for _ in range(200)]
     assert await on(sim, "n1", lambda node: [node.groups.publish("g", number) for number in range(4)]) == [
         200,
@@ -532,7 +532,7 @@ async def test_one_wrong_message_of_a_peer_does_no_lasting_harm(sim: Simulation,
         two.kernel.services[replicator.CURSOR] = lambda request: request.reply([two.creation, 10**9, 0])
         assert await sim.start("n1", groups.sync(timeout_s=1)) == [two.name]
     elif lie == "a false load":
-        two.kernel.services[delivery.LOAD] = lambda request: request.reply([-1, "x"])
+        two.kernel.services[fanout.LOAD] = lambda request: request.reply([-1, "x"])
         assert await sim.start("n1", groups.pick_least_loaded("g")) == groups.pick("g")
     else:
 
@@ -612,7 +612,7 @@ async def test_a_hidden_node_gets_no_rows_until_it_uses_groups_and_then_takes_pa
     hidden = await sim.up("n5")
     await member(sim, "n1", "on a voter")
     await sim.run_for(2)
-    assert hidden.registry.rows() == 0
+    assert hidden.registry.row_count() == 0
     second = await member(sim, "n5")
     await sim.run_for(2)
     assert await pids(sim, "n4") == await pids(sim, "n5") == [first.pid, second.pid]

@@ -84,7 +84,7 @@ class _LocalGroup:
         return self.receivers
 
 
-class Delivery:
+class Fanout:
     """See the module. Each node has one."""
 
     def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
