@@ -75,7 +75,6 @@ from quorate.registry.states import replica
 from quorate.registry.states.sqlite import Database, SqliteFile
 from quorate.registry.states.voters import VoterStates
 
-from . import inspection
 from .cluster_store import (
     REPLICATED,
     AnyStore,
@@ -88,7 +87,8 @@ from .cluster_store import (
     warn_of_peer,
 )
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
-from .operations import Operations
+from .operations import inspection
+from .operations.operations import Operations
 from .outage import Health, Outage, credentials_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 from .topology.keeper import TopologyKeeper

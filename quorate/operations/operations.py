@@ -4,15 +4,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Any, Protocol
 
+from quorate.cluster_store import REPLICATED, replicas_of
 from quorate.consensus import NoQuorum, RaftStore, Store
 from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
+from quorate.members import Member
+from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Singletons, Where, names_page
 
 from . import inspection
-from .cluster_store import REPLICATED, replicas_of
-from .members import Member
-from .outage import MAJORITY_LOST
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 PART_BYTES = 1 << 20  # of a backup, in one message

@@ -7,9 +7,8 @@ from dataclasses import asdict
 from typing import Any
 
 from quorate.core import NoProcess, Pid, ProcessNode, safe_repr
+from quorate.members import Member
 from quorate.registry import Entry, Listed, Registry, Singletons, SingletonStatus
-
-from .members import Member
 
 SHOWN = 20
 _AT_A_TIME = 2_000  # processes examined in one turn of the event loop

@@ -1,0 +1,1 @@
+"""What a node does for the command line and the operator's page."""
