@@ -165,8 +165,9 @@ from quorate.registry import (
 from .client import SyncClient, SyncRef, connect
 from .loop import run
 from .members import Member
+from .monitoring.health import Health
+from .monitoring.vitals import Vitals
 from .node import Node
-from .outage import Health
 from .presets import Preset
 from .topology import NodeInfo, Topology
 
@@ -317,6 +318,7 @@ __all__ = [
     "TraceEvent",
     "VersionMismatch",
     "Versioned",
+    "Vitals",
     "Where",
     "WrongDataDir",
     "child",

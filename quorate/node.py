@@ -87,9 +87,11 @@ from .cluster_store import (
     warn_of_peer,
 )
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
+from .monitoring.health import Health, health_of
+from .monitoring.vitals import Vitals, vitals_of
 from .operations import inspection
 from .operations.operations import Operations
-from .outage import Health, Outage, credentials_refused, until_available, what_is_missing
+from .outage import Outage, credentials_refused, until_available, what_is_missing
 from .presets import Preset, times_of
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
@@ -380,14 +382,11 @@ class Node(ProcessNode):
 
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
-        if self._failed is not None:
-            return Health(live=False, ready=False, why=str(self._failed))
-        if self._store is None:
-            return Health(live=True, ready=False, why="the node is not open")
-        if self._store.session.valid():
-            why = self._states.why_not_current() if isinstance(self._states, VoterStates) else ""
-            return Health(live=True, ready=not why, why=why)
-        return Health(live=True, ready=False, why=self._why_not_ready())
+        return health_of(self._failed, self._store, self._states, self._why_not_ready)
+
+    def vitals(self) -> Vitals:
+        """Return the delay of the event loop, the speed and size of the log, and more. Cheap enough for every scrape."""
+        return vitals_of(self.runtime, self._store, self._singletons)
 
     def status(self, *, limit: int | None = None) -> dict[str, Any]:
         """Describe the node, its store and at most `limit` singletons as plain values, as in `quorate status`."""

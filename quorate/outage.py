@@ -7,7 +7,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from quorate.consensus import MemberStore, RaftStore, Session, Store
@@ -19,19 +18,6 @@ LOOK_S = 1.0
 PATIENCE = 5  # looks with the same reason before it is logged; a paused node, which soon recovers, makes none
 
 MAJORITY_LOST = ". If a majority is lost for good, see `quorate recover --help`"
-
-
-@dataclass(frozen=True, slots=True)
-class Health:
-    """The health of a node. If it is not `live`, it cannot recover: restart its process.
-
-    It is `ready` while names and singletons are available on it, whichever node leads. Otherwise, `why` says what is
-    missing. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
-    """
-
-    live: bool
-    ready: bool
-    why: str = ""
 
 
 @runtime_checkable

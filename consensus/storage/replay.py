@@ -40,6 +40,7 @@ class SealedSegment:
 
     number: int
     last_index: int
+    size_bytes: int
 
 
 @dataclass(slots=True)
@@ -188,7 +189,7 @@ class _Reader:
                 self._apply(record)
             except (ValueError, DecodeError) as error:
                 raise self._corrupt(found.number, record.offset, str(error)) from error
-        self.out.segments.append(SealedSegment(found.number, self.out.shape.last))
+        self.out.segments.append(SealedSegment(found.number, self.out.shape.last, found.end))
         self.out.last_number, self.out.last_bytes = found.number, found.end
 
     def _begin(self, header: SegmentHeader) -> None:

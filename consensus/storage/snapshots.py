@@ -36,11 +36,13 @@ class SnapshotFiles:
     """The directory of snapshots.
 
     `indexes` are those of the newest valid one and of the older ones, sorted. `steps` counts completed writes and syncs.
+    `newest_bytes` is the size of the newest one's data.
     """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.indexes: list[int] = []
+        self.newest_bytes = 0
         self.steps = 0
 
     async def clean(self) -> None:
@@ -61,6 +63,7 @@ class SnapshotFiles:
                 problems.append(problem)
                 continue
             self.indexes = numbers[: at + 1]
+            self.newest_bytes = snapshot.meta.size_bytes
             return snapshot, problems
         return None, problems
 
@@ -97,6 +100,7 @@ class SnapshotFiles:
         await self._disk.sync_dir(DIRECTORY)
         self.steps += 1
         self.indexes = sorted({*self.indexes, snapshot.meta.index})[-KEPT:]
+        self.newest_bytes = snapshot.meta.size_bytes
         for name in self._disk.list(DIRECTORY):
             index = snapshot_index(name)
             if index is not None and index not in self.indexes:

@@ -28,6 +28,7 @@ from .log_end import require_log_end
 from .replay import Replayed, read_log, repair
 from .segments import ADVICE, DIRECTORY
 from .snapshots import SnapshotFiles
+from .stats import LogStats
 from .wal import SEGMENT_BYTES, Wal
 
 logger = logging.getLogger(__name__)
@@ -90,6 +91,10 @@ class RaftStorage:
     def progress(self) -> int:
         """A number that grows with each sync of the log, and with each write and sync of a snapshot."""
         return self._snapshots.steps + self._wal.syncs
+
+    def stats(self, sync_p99_s: float | None) -> LogStats:
+        """The sizes of the files. The caller has the clock, so it times the syncs."""
+        return LogStats(self._wal.size_bytes, self._snapshots.newest_bytes, self.snapshot_index, sync_p99_s)
 
     def write(self, *, hard_state: HardState | None = None, entries: EntryBatch | None = None) -> None:
         """Append without waiting for the disk. What is written is durable after the next `sync`.

@@ -84,6 +84,12 @@ class Wal:
             raise
         return wal
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of all segments."""
+        sealed = sum(segment.size_bytes for segment in self._sealed if segment.number != self._number)
+        return sealed + self._size
+
     def append(self, hard_state: HardState | None, entries: EntryBatch | None) -> None:
         """Append a hard state, entries, or both. They are durable after the next `sync`.
 
@@ -276,7 +282,7 @@ class Wal:
             self._durable = appended
             self._wake(appended)
             self._file.close()
-            self._sealed.append(SealedSegment(self._number, header.last_index))
+            self._sealed.append(SealedSegment(self._number, header.last_index, self._size))
         path = segment_path(header.number)
         file = self._file = await self._disk.create(path)
         start = encode_start(self._dir_id, header)

@@ -197,6 +197,10 @@ class Disk(Protocol):
         """Whether somebody has deleted the directory since this process locked it."""
         ...
 
+    def free_bytes(self) -> int | None:
+        """How many more bytes fit, as of a few seconds ago; None if that is not known. It never waits for the disk."""
+        ...
+
 
 class LoopMonitor(Protocol):
     """Detects a blocked event loop, and what blocks it. It checks the loop from another thread, at short intervals."""
@@ -231,7 +235,8 @@ class Runtime:
     """The ports of one node. `disk` is None for a node that stores nothing.
 
     `monitor_loop(slow_s)` starts to monitor the running loop for code that blocks it for `slow_s` seconds or more. It is
-    None where there are no threads, as in a simulation.
+    None where there are no threads, as in a simulation. `resident_bytes()` returns the memory that the operating system
+    process uses, or None if that is not known.
     """
 
     network: Network
@@ -239,3 +244,4 @@ class Runtime:
     entropy: Entropy
     disk: Disk | None = None
     monitor_loop: Callable[[float], LoopMonitor] | None = None
+    resident_bytes: Callable[[], int | None] | None = None

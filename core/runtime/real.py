@@ -341,7 +341,16 @@ def real_runtime(data_dir: str | Path | None = None) -> Runtime:
     entropy: Entropy = RealEntropy()
     disk: Disk | None = None if data_dir is None else RealDisk(data_dir)
     watch = partial(RealLoopMonitor, clock)
-    return Runtime(network=network, clock=clock, entropy=entropy, disk=disk, monitor_loop=watch)
+    return Runtime(network, clock, entropy, disk, monitor_loop=watch, resident_bytes=resident_bytes)
+
+
+def resident_bytes() -> int | None:
+    """The resident size of this process. None where there is no `/proc`, or no descriptor is left to read it."""
+    try:
+        with open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        return None
 
 
 def tls_context(cert: str, key: str, ca: str, *, server: bool) -> ssl.SSLContext:

@@ -7,14 +7,16 @@ import asyncio
 import errno
 import logging
 import os
+import shutil
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import TypeVar
 
 from .fork_guard import FORK_GUARD
@@ -34,6 +36,7 @@ CLOSE_LIMIT_S = 1.0  # for which closing a disk may block the loop
 TOO_MANY_FILES = (errno.EMFILE, errno.ENFILE)
 RESERVE = 4  # descriptors: for a log segment, a snapshot, a directory, and a spare one
 DESCRIPTORS_RETRY_S = 1.0
+FREE_SPACE_S = 3.0  # between two measurements
 
 
 def sync_fd(fd: int, whole: bool) -> None:
@@ -46,6 +49,25 @@ def sync_fd(fd: int, whole: bool) -> None:
         os.fdatasync(fd)
 
 
+class FreeSpace:
+    """The free space for a directory. A `DiskThread` measures it, because the system call hangs if the disk does."""
+
+    def __init__(self, directory: Path) -> None:
+        self.size_bytes: int | None = None
+        self._directory = directory
+        self._due = 0.0
+
+    def measure_if_due(self) -> None:
+        now = time.monotonic()
+        if now < self._due:
+            return
+        self._due = now + FREE_SPACE_S
+        try:
+            self.size_bytes = shutil.disk_usage(self._directory).free
+        except OSError:
+            self.size_bytes = None
+
+
 class DiskThread:
     """The thread that runs a disk's syncs one after the other, in the order of the requests.
 
@@ -55,7 +77,8 @@ class DiskThread:
     immediately.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, space: FreeSpace | None = None) -> None:
+        self._space = space
         self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._waiting: dict[asyncio.Future[None], None] = {}  # in the order of the requests
@@ -89,7 +112,7 @@ class DiskThread:
         """Run `job` after all earlier requests, without waiting for it."""
         if self._thread is None:
             self._thread = threading.Thread(
-                target=_run_jobs, args=(self._jobs,), name="quorate-disk", daemon=True
+                target=_run_jobs, args=(self._jobs, self._space), name="quorate-disk", daemon=True
             )
             self._thread.start()
         self._jobs.put(job)
@@ -124,8 +147,16 @@ class DiskThread:
                 answer.set_exception(_no_answer())
 
 
-def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None]) -> None:
-    while (job := jobs.get()) is not None:
+def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None], space: FreeSpace | None) -> None:
+    while True:
+        if space is not None:
+            space.measure_if_due()
+        try:
+            job = jobs.get(timeout=None if space is None else FREE_SPACE_S)
+        except Empty:
+            continue
+        if job is None:
+            return
         with suppress(OSError):  # only of jobs without a caller, which close files
             job()
 
@@ -257,7 +288,8 @@ class RealDisk:
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(root)
-        self._thread = DiskThread()
+        self._space = FreeSpace(self._root)
+        self._thread = DiskThread(self._space)
         self._descriptors = Descriptors()
         self._outer: list[Path] = []
         self._lock: RealDirectoryLock | None = None
@@ -357,6 +389,9 @@ class RealDisk:
 
     def deleted(self) -> bool:
         return self._lock is not None and self._lock.deleted()
+
+    def free_bytes(self) -> int | None:
+        return self._space.size_bytes
 
     def close(self) -> None:
         """Wait for pending syncs, unless the disk hangs, and stop the thread. Close the files first."""

@@ -14,6 +14,7 @@ This shell connects the parts: `directory` (what the store says), `controller` (
 import asyncio
 import logging
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
 from heapq import nsmallest
@@ -129,7 +130,7 @@ class Singletons:
         self._leader_watch = store.subscribe_leader(lambda leader: self._controller.members_changed())
         self._tick_timer: Timer | None = None
         self._due = self._clock.monotonic()  # when the next tick is due
-        self._stood_s = 0.0  # how late the last one was
+        self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
         self._changed = asyncio.Event()
         self._only_ones: set[type] = set()  # functions with `@only_one` that have been started
         self._many = MANY
@@ -309,6 +310,10 @@ class Singletons:
     def running(self) -> int:
         """The number of singletons that run on this node, or are about to. A partition counts as one."""
         return sum(runner.owned for runner in self._host.runners.values())
+
+    def loop_delay_s(self) -> float:
+        """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""
+        return max(0.0, self._clock.monotonic() - self._due, *self._late_s)
 
     def status(self, limit: int | None = None, *, prefix: str = "") -> list[SingletonStatus]:
         """The singletons that this node knows, in the order of their names: at most `limit` of those that begin with `prefix`.
@@ -498,7 +503,7 @@ class Singletons:
     def _report_lost(self) -> None:
         """Log that the session is lost, and whether that is because this node's event loop did not run."""
         now = self._clock.monotonic()
-        stood_s = max(now - self._due, self._stood_s)
+        stood_s = max(now - self._due, self._late_s[-1])
         why = "the store did not confirm it in time"
         if stood_s >= STOOD_S:
             stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
@@ -531,7 +536,8 @@ class Singletons:
 
     def _tick(self) -> None:
         now = self._clock.monotonic()
-        self._stood_s, self._due = now - self._due, now + TICK_S
+        self._late_s.append(now - self._due)
+        self._due = now + TICK_S
         self._tick_timer = self._clock.call_later(TICK_S, self._tick)
         self._directory.tick(self._clock.monotonic())
         self._transport.submit(self._host.tick)

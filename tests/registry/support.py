@@ -477,6 +477,9 @@ class MemoryDisk:
     def deleted(self) -> bool:
         return False
 
+    def free_bytes(self) -> int | None:
+        return None
+
     def crash(self) -> None:
         self.files = {name: bytearray(self.synced.get(id(data), b"")) for name, data in self.durable.items()}
 

@@ -43,6 +43,7 @@ from quorate.consensus.raft import (
 from quorate.consensus.state.commands import Command
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import RaftStorage
+from quorate.consensus.storage.stats import LogStats, SyncTimes
 from quorate.consensus.store import Event
 from quorate.consensus.transport import seal, unseal
 from quorate.core import Clock, DecodeError, Timer
@@ -126,6 +127,7 @@ class Replica:
         self._unwritten: deque[Ready] = deque()  # their writes wait for the snapshot that is being installed
         self._pumping = False  # a pump is scheduled
         self._syncing = 0  # the last write that the running sync covers; 0 while there is none
+        self._sync_times = SyncTimes()
         self._installing = False
         self._saving = False  # it writes the snapshot that is being installed
         self._snapshotting = False
@@ -166,6 +168,10 @@ class Replica:
         """The name of the node that leads, as far as this replica knows."""
         leader = self._raft.leader
         return None if leader is None else name_of(leader)
+
+    def log_stats(self) -> LogStats:
+        """The size of the log and of the newest snapshot, and how long syncs take."""
+        return self._storage.stats(self._sync_times.p99_s(self._clock.monotonic()))
 
     def leading(self) -> bool:
         """Whether it leads, as far as it knows. It may still have old entries to apply: see `ready_to_lead`."""
@@ -411,7 +417,9 @@ class Replica:
         try:
             while self._written > self._durable and self._stopped is None:
                 self._syncing = self._written
+                self._sync_times.begin(self._clock.monotonic())
                 await self._storage.sync()
+                self._sync_times.end(self._clock.monotonic())
                 self._persisted(self._syncing)
         finally:
             self._syncing = 0

@@ -48,6 +48,7 @@ from quorate.consensus.state.commands import Command, ExpireSessions, OpenSessio
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.session_file import SessionFile
+from quorate.consensus.storage.stats import LogStats
 from quorate.consensus.store import StoreStatus
 from quorate.consensus.transport import RAFT_CLOCK, StoreChannel, Transport, unseal
 from quorate.core import SYNC_LIMIT_S, Clock, ConfigError, DecodeError, Entropy, TooLarge, sleep
@@ -183,6 +184,10 @@ class RaftStore(StoreClient):
             session=self._keeper.session.id,
             voters=tuple(self._voters.names()),
         )
+
+    def log_stats(self) -> LogStats:
+        """The size of the log and of the newest snapshot, and how long syncs take."""
+        return self._replica.log_stats()
 
     def _role(self) -> str:
         """The replica's role. A node that does not certainly have a vote yet is a learner."""
