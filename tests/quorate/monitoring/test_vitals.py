@@ -100,7 +100,8 @@ def test_the_free_space_is_that_of_the_data_directory(
     monkeypatch.setattr(shutil, "disk_usage", {tmp_path: usage._replace(free=1234)}.get)
 
     async def main() -> None:
-        async with quorate.Node(names(1)[0], cookie=COOKIE, data_dir=tmp_path) as node:
+        (name,) = await names("a")
+        async with quorate.Node(name, cookie=COOKIE, data_dir=tmp_path) as node:
             assert node.vitals().free_disk_bytes == 1234
 
     run(main())
