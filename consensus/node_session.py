@@ -27,6 +27,8 @@ class NodeSession:
         self._subscribers = Subscribers()
         self._told = NO_SESSION  # the session whose opening was reported and whose loss was not yet
         self._settling = False
+        self._opened_at = 0.0
+        self.losses = 0
 
     @property
     def id(self) -> int:
@@ -43,6 +45,9 @@ class NodeSession:
         if not self.valid():
             return 0.0
         return max(0.0, self._holder.valid_until - self._clock.monotonic())
+
+    def age_s(self) -> float:
+        return 0.0 if self._told == NO_SESSION else self._clock.monotonic() - self._opened_at
 
     def part_left(self) -> float:
         """See `HolderSession`."""
@@ -70,9 +75,10 @@ class NodeSession:
             while self._told != (believed := self._believed()):
                 if self._told != NO_SESSION:
                     lost, self._told = self._told, NO_SESSION
+                    self.losses += 1
                     self._subscribers.tell(lost, False)
                 else:
-                    self._told = believed
+                    self._told, self._opened_at = believed, self._clock.monotonic()
                     self._subscribers.tell(believed, True)
         finally:
             self._settling = False

@@ -216,6 +216,15 @@ class Session(Protocol):
         """For how many more seconds the session is certainly alive; 0 or less if it may have ended."""
         ...
 
+    def age_s(self) -> float:
+        """For how many seconds the session has been open; 0 if there is none."""
+        ...
+
+    @property
+    def losses(self) -> int:
+        """How many sessions this node has lost or closed since it started."""
+        ...
+
     def lasts_s(self, session: int) -> float:
         """For how many more seconds the store cannot have ended `session`; 0 or less if it may have.
 

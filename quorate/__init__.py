@@ -165,6 +165,7 @@ from quorate.registry import (
 from .client import SyncClient, SyncRef, connect
 from .loop import run
 from .members import Member
+from .monitoring.checks import health, notify_systemd
 from .monitoring.health import Health
 from .monitoring.vitals import Vitals
 from .node import Node
@@ -326,7 +327,9 @@ __all__ = [
     "cron",
     "every",
     "factory",
+    "health",
     "idempotent",
+    "notify_systemd",
     "only_one",
     "raises",
     "reentrant",

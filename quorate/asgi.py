@@ -7,7 +7,7 @@
         return await (await request.state.node.singleton(LEDGER)).call(Ledger.balance)
 
 `lifespan` is for Starlette, FastAPI, Litestar and others with the same interface. `WithNode` wraps any ASGI application,
-for example Django's, which has no lifespan.
+for example Django's, which has no lifespan. `WithHealth` adds `/livez` and `/readyz` to any of them.
 """
 
 import asyncio
@@ -91,6 +91,41 @@ class WithNode:
         finally:
             self._state = {}
         await send({"type": "lifespan.shutdown.complete"})
+
+
+class WithHealth:
+    """An ASGI application that also answers `GET /livez` and `GET /readyz`: with 200, or with 503 and the reason.
+
+        app.add_middleware(WithHealth)                      # FastAPI or Starlette, with `lifespan`
+        application = WithNode(WithHealth(app), create)     # any other, such as Django's
+
+    It reports on `node`, by default the one in the request's state. The reason may contain the addresses of nodes.
+    """
+
+    def __init__(self, app: Application, node: Node | None = None) -> None:
+        self._app = app
+        self._node = node
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        asks = scope["type"] == "http" and scope["method"] in ("GET", "HEAD")
+        path = scope["path"].removeprefix(scope.get("root_path", "")) if asks else ""
+        if path not in ("/livez", "/readyz"):
+            return await self._app(scope, receive, send)
+        node = self._node or scope.get("state", {}).get("node")
+        if node is None:
+            raise RuntimeError(
+                "WithHealth finds no node: use it with `lifespan`, inside `WithNode`, or pass `node`"
+            )
+        health = node.health()
+        good, word = (health.live, "live") if path == "/livez" else (health.ready, "ready")
+        body = f"{word if good else health.why}\n".encode(errors="replace")
+        headers = [
+            (b"content-type", b"text/plain; charset=utf-8"),
+            (b"content-length", b"%d" % len(body)),
+            (b"cache-control", b"no-store"),
+        ]
+        await send({"type": "http.response.start", "status": 200 if good else 503, "headers": headers})
+        await send({"type": "http.response.body", "body": body if scope["method"] == "GET" else b""})
 
 
 @asynccontextmanager

@@ -263,6 +263,7 @@ class Node(ProcessNode):
         self._singletons: Singletons | None = None
         self._layer: Links | None = None
         self._outage: Outage | None = None
+        self._started = False
         self._failed: Exception | None = None
         self._failure: asyncio.Event | None = None
         self._operations = Operations(self, self, self._why_not_ready)
@@ -382,7 +383,10 @@ class Node(ProcessNode):
 
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
-        return health_of(self._failed, self._store, self._states, self._why_not_ready)
+        singletons = self._singletons if self._started else None
+        return health_of(
+            self._failed, self._store, singletons, self._states, self._timing, self._why_not_ready
+        )
 
     def vitals(self) -> Vitals:
         """Return the delay of the event loop, the speed and size of the log, and more. Cheap enough for every scrape."""
@@ -521,6 +525,7 @@ class Node(ProcessNode):
             await self.start_application(application)
         if self._to_start:
             self._singletons.begin()
+        self._started = True
 
     def _database_on(self, disk: Disk) -> Database:
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""

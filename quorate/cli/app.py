@@ -252,7 +252,7 @@ def health(
     credentials: Credentials = DEFAULTS,
     json: Json = False,
 ) -> None:
-    """Check that names and singletons are available on a node. Exit code 1 if not."""
+    """Check that a node is ready: it has a session, is up to date, and is not draining. Exit code 1 if not."""
     found = _expect(dict, connect.ask(at, "health", credentials=credentials), "health")
     if json:
         output.print_json(found)

@@ -15,11 +15,11 @@ from typing import Any, cast
 
 from quorate.cluster_store import Role
 from quorate.consensus import StoreError
-from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp, Timer
+from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp
 from quorate.core.links.link import UNNEEDED
 from quorate.core.runtime.real import RealClock
-from quorate.core.runtime.systemd import ServiceManager
 from quorate.discovery import parse
+from quorate.monitoring.checks import notify_systemd
 from quorate.node import Node
 from quorate.registry import DrainReport
 from quorate.topology import Topology
@@ -30,7 +30,6 @@ from .imports import load_all
 from .options import DEFAULTS, Credentials
 from .output import Events, drain_result
 
-STATUS_S = 10.0  # between reports to systemd, if it has no watchdog for this process
 _ANSWER_TURNS = 20  # turns of the event loop, so that the reply to a client is sent before the links close
 
 
@@ -190,8 +189,6 @@ class _Serving:
         self._drain_s = options.drain_s
         self._drained: asyncio.Future[DrainReport] = asyncio.get_running_loop().create_future()
         node.admin.add("drain", self._asked_to_drain, replace=True)
-        self._manager = ServiceManager()
-        self._watchdog: Timer | None = None
 
     async def run(self) -> int:
         opening = asyncio.ensure_future(self._node.open())
@@ -217,8 +214,6 @@ class _Serving:
         else:
             about = "looking for its cluster"
         events.tell("started", f"{node.name} is up; {about}", creation=node.creation)
-        self._manager.tell("READY=1")
-        self._feed_watchdog()
         subscriptions = [
             node.on_nodes(self._node_event),
             node.store.session.subscribe(self._session_event),
@@ -233,26 +228,18 @@ class _Serving:
             self._session_event(node.store.session.id, True)
         failing = asyncio.ensure_future(node.failed())
         try:
-            if not await _first(failing, orders.drain.wait()):
+            with notify_systemd(node):
+                failed = await _first(failing, orders.drain.wait())
+            if not failed:
                 await self._drain()
         finally:
             for subscription in subscriptions:
                 subscription.cancel()
-            if self._watchdog is not None:
-                self._watchdog.cancel()
             failing.cancel()
         if failing.done() and not failing.cancelled():
             raise CommandFailed(f"the node has failed: {failing.result()}")
 
-    def _feed_watchdog(self) -> None:
-        """Tell systemd that the event loop runs, and what the node waits for."""
-        health = self._node.health()
-        self._manager.tell("WATCHDOG=1", f"STATUS={health.why or 'names and singletons are available'}")
-        every_s = self._manager.watchdog_s / 3 or STATUS_S
-        self._watchdog = self._node.runtime.clock.call_later(every_s, self._feed_watchdog)
-
     async def _drain(self) -> None:
-        self._manager.tell("STOPPING=1")
         if self._orders.stop.is_set():
             return
         self._events.tell(

@@ -3,17 +3,19 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorate.consensus import Store
-from quorate.registry import StateStore
+from quorate.consensus import Store, Timing
+from quorate.registry import Singletons, StateStore
 from quorate.registry.states.voters import VoterStates
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The health of a node. If it is not `live`, it cannot recover: restart its process.
+    """The health of a node. `why` says what is wrong, and is empty if the node is ready. See `docs/monitoring.md`.
 
-    It is `ready` while names and singletons are available on it, whichever node leads. Otherwise, `why` says what is
-    missing. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
+    If a node is not `live`, restart its process. That never depends on other nodes.
+
+    It is `ready` while it has a session, its copy of the store is current, and it is not draining, whichever node
+    leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
     """
 
     live: bool
@@ -24,15 +26,37 @@ class Health:
 def health_of(
     failure: Exception | None,
     store: Store | None,
+    singletons: Singletons | None,
     states: StateStore | None,
+    timing: Timing,
     why_no_session: Callable[[], str],
 ) -> Health:
-    """Judge a node by its parts. A part is None until the node has opened it."""
+    """Judge a node by its parts. `store` is None until it is open, and `singletons` until the whole node is."""
     if failure is not None:
         return Health(live=False, ready=False, why=str(failure))
-    if store is None:
-        return Health(live=True, ready=False, why="the node is not open")
-    if store.session.valid():
-        why = states.why_not_current() if isinstance(states, VoterStates) else ""
-        return Health(live=True, ready=not why, why=why)
-    return Health(live=True, ready=False, why=why_no_session())
+    if store is None or store.status().role == "stopped":
+        why = "the node is not open"
+    elif not store.session.valid():
+        why = why_no_session()
+    elif singletons is None:
+        why = "the node is still starting"
+    elif singletons.draining:
+        why = "the node is draining: it hands its singletons over, and takes no others"
+    else:
+        why = _why_behind(store, timing)
+    if not why and isinstance(states, VoterStates):
+        why = states.why_not_current()
+    return Health(live=True, ready=not why, why=why)
+
+
+def _why_behind(store: Store, timing: Timing) -> str:
+    """Say whether the node lacks entries that the leader committed long ago.
+
+    The node's own commit index cannot tell, because it does not include entries that have not arrived. A number of
+    entries would be no good limit either, because a busy node is thousands behind for some milliseconds.
+    """
+    # A node applies the entry that opens its session, so it was current then.
+    behind_s = min(store.age_s(), store.session.age_s())
+    if behind_s <= 2 * timing.busy_ttl_s:  # the last confirmed keepalive may be one lifetime old
+        return ""
+    return f"this node's copy of the store is up to {behind_s:.0f} s behind the leader's"
