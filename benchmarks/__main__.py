@@ -18,6 +18,7 @@ from . import (
     pauses,
     raft_core,
     registry,
+    scrape,
     simulation,
     singletons,
 )
@@ -37,6 +38,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "linear": linear.run,
     "members": members.run,
     "hashing": hashing.run,
+    "scrape": scrape.run,
 }
 
 

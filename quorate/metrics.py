@@ -6,64 +6,105 @@
             ...
 
 The values are read when they are scraped, so they cost nothing in between. Each has the node's name in the label `node`.
+The work of a scrape on the event loop grows with the number of links, but not with that of names or singletons.
 """
 
 import asyncio
+import logging
 import os
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from types import MappingProxyType
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, TypeVar
 
 from prometheus_client import REGISTRY, CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
+from quorate.registry.records.keys import decode_name
 
+from .monitoring.checks import ANSWER_S, call_on_loop
 from .node import Node
 
-ANSWER_S = 2.0  # how long a scrape from another thread waits for the node's event loop
+log = logging.getLogger("quorate.node")
+
+T = TypeVar("T")
+
+AT_A_TIME = 50  # singletons that are described in one turn of the event loop: about a millisecond
 
 GAUGES = {
     "responsive": "1 if the node's event loop has answered this scrape. If not, there are no other values.",
     "live": "0 if the node has failed and must be restarted.",
-    "ready": "1 if names and singletons are available on the node.",
+    "ready": "1 if the node has a session, is up to date, and is not draining.",
+    "draining": "1 if the node hands its singletons over, and takes no others.",
+    "loop_delay_seconds": "The longest delay of the event loop in about the last 10 s, sampled twice a second.",
+    "memory_bytes": "The resident size of the operating system process.",
+    "processes": "The number of processes on the node.",
+    "mailboxes_over_limit": "The number of processes whose mailbox has reached its limit.",
+    "session_left_seconds": "For how long the session is certainly alive without another keepalive.",
     "linked_nodes": "The number of nodes that the node has a link with.",
     "singletons": "The number of singletons in the cluster.",
+    "singletons_owned": "The number of singletons and partitions that the node owns.",
+    "singletons_unowned": "The number of singletons and partitions without an owner that are neither paused nor failing.",
+    "singletons_failing": "The number of singletons and partitions whose last start has failed.",
+    "singletons_paused": "The number of paused singletons.",
     "store_has_leader": "1 if the node knows a leader.",
     "store_is_leader": "1 if the node leads.",
     "store_term": "The term of the last leader. It rises with each election.",
     "store_revision": "The revision of the node's copy of the store.",
     "store_keys": "The number of keys in the node's copy of the store.",
+    "store_commit_index": "The last entry that the node knows to be committed.",
+    "store_applied_index": "The last entry that the node has applied.",
+    "log_bytes": "The size of the log on disk.",
+    "log_fsync_p99_seconds": "The 99th percentile of the log's syncs in the last minute, if there were any.",
+    "snapshot_bytes": "The size of the newest snapshot.",
+    "snapshot_index": "The last entry in the newest snapshot.",
+    "disk_free_bytes": "The free space for the data directory.",
     "replica_running": "1 if a node that keeps the log has replied lately. Only the leader reports it.",
     "replica_behind_entries": "The number of committed entries that a node lacks. Only the leader reports it.",
     "clock_skew_seconds": "By how much the wall clock of the peer is ahead.",
     "lane_queued_bytes": "What waits in the send queue.",
 }
-COUNTERS = {  # since the link was made; by the fields of `LaneStats`
-    "bytes_sent": "Bytes sent to the peer.",
-    "bytes_received": "Bytes received from the peer.",
-    "messages_sent": "Messages sent to the peer.",
-    "suspended": "How often a sender had to wait for room in the send queue.",
-    "refused": "Messages that were not sent, because the queue was full or the rate used up.",
-    "throttled_s": "Seconds for which the cap on the rate has held the lane back.",
+COUNTERS = {  # since the node was opened; those of lanes since the link was made
+    "loop_blocked": "How often code has blocked the event loop for longer than `ProcessConfig.slow_s`.",
+    "process_crashes": "Processes on the node that have crashed.",
+    "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
+    "session_losses": "Sessions that the node has lost.",
+    "ownership_changes": "How often a singleton or partition of the cluster has lost or changed its owner.",
+    "lane_bytes_sent": "Bytes sent to the peer.",
+    "lane_bytes_received": "Bytes received from the peer.",
+    "lane_messages_sent": "Messages sent to the peer.",
+    "lane_suspended": "How often a sender had to wait for room in the send queue.",
+    "lane_refused": "Messages that were not sent, because the queue was full or the rate used up.",
+    "lane_throttled_seconds": "Seconds for which the cap on the rate has held the lane back.",
+}
+PER_SINGLETON = {
+    "singleton_fence": "The fence of a singleton that the node owns. It rises with each ownership.",
+    "singleton_mailbox_messages": "The number of messages that wait for a singleton on the node.",
+    "singleton_failed_starts": "How often in a row a singleton has failed to start. Each node reports it.",
 }
 
 
 class _Sample(NamedTuple):
-    gauge: str
-    value: float
+    metric: str
+    value: float | None  # None: it does not apply
     labels: Mapping[str, str] = MappingProxyType({})
 
 
 class NodeCollector(Collector):
     """The metrics of a node, which are in `registry` during a `with` block. Create it on the node's event loop.
 
-    It can be scraped on that loop or from any other thread.
+    It can be scraped on that loop or from any other thread. With `per_singleton`, scrapes from another thread also get
+    the metrics in `PER_SINGLETON`, with the labels `name` and `kind`. Scrapes on the loop do not, because they would block it.
     """
 
-    def __init__(self, node: Node, registry: CollectorRegistry = REGISTRY) -> None:
+    def __init__(
+        self, node: Node, registry: CollectorRegistry = REGISTRY, *, per_singleton: bool = False
+    ) -> None:
+        self._per_singleton = per_singleton
+        self._warned = False
         self._node = node
         self._registry = registry
         self._loop = asyncio.get_running_loop()
@@ -79,12 +120,14 @@ class NodeCollector(Collector):
 
     def describe(self) -> list[Metric]:
         """Return all metrics, without values. A registry refuses a second collector with the same ones."""
-        return [_family(gauge) for gauge in (*GAUGES, *COUNTERS)]
+        return [_family(name) for name in (*GAUGES, *COUNTERS, *PER_SINGLETON)]
 
     def collect(self) -> list[Metric]:
         """Return the metrics that have a value now."""
         families: dict[str, Metric] = {}
         for name, value, labels in self._read():
+            if value is None:
+                continue
             family = families.get(name) or families.setdefault(name, _family(name))
             family.add_sample(
                 family.name + "_total" * (name in COUNTERS), {"node": self._node.name, **labels}, float(value)
@@ -95,53 +138,128 @@ class NodeCollector(Collector):
         """A node may only be used on its own loop."""
         if os.getpid() != self._process:  # the node stays with the parent of a forked process
             return []
-        if self._loop.is_closed():
-            return [_Sample("responsive", False)]
-        if threading.current_thread() is self._thread:
-            return list(self._samples())
-
-        async def read() -> list[_Sample]:
-            return list(self._samples())
-
-        reading = asyncio.run_coroutine_threadsafe(read(), self._loop)
+        if threading.current_thread() is self._thread and not self._loop.is_closed():
+            if self._per_singleton and not self._warned:
+                self._warned = True
+                log.warning(
+                    "the metrics per singleton are left out, because a scrape on the event loop would block it. Serve "
+                    "them from a thread, for example with prometheus_client.start_http_server"
+                )
+            return list(_samples(self._node))
         try:
-            return reading.result(ANSWER_S)
+            samples = self._on_loop(lambda: list(_samples(self._node)))
         except TimeoutError:
             return [_Sample("responsive", False)]
+        return samples + self._read_singletons() if self._per_singleton else samples
 
-    def _samples(self) -> Iterator[_Sample]:
-        node, health = self._node, self._node.health()
-        yield _Sample("responsive", True)
-        yield _Sample("live", health.live)
-        yield _Sample("ready", health.ready)
+    def _read_singletons(self) -> list[_Sample]:
+        """Visit the loop once for each few singletons. If it stops responding, return none instead of some."""
+        samples: list[_Sample] = []
         try:
-            store, singletons = node.store, node.singletons
-        except RuntimeError:  # the node is not open yet
-            return
-        status = store.status()
-        yield _Sample("linked_nodes", len(node.nodes()))
-        yield _Sample("singletons", singletons.count())
-        yield _Sample("store_has_leader", status.leader is not None)
-        yield _Sample("store_is_leader", status.leader == node.name)
-        yield _Sample("store_term", status.term)
-        yield _Sample("store_revision", status.revision)
-        yield _Sample("store_keys", status.keys)
-        for one in store.members() if isinstance(store, RaftStore) else ():
-            if one.behind is not None:
-                yield _Sample("replica_running", bool(one.running), {"replica": one.node})
-                yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
-        for peer, link in node.link_stats().items():
-            if link.skew_s is not None:
-                yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
-            for lane, stats in (("control", link.control), ("signals", link.signals)):
-                labels = {"peer": peer, "lane": lane}
-                yield _Sample("lane_queued_bytes", stats.queued_bytes, labels)
-                yield from (_Sample(name, getattr(stats, name), labels) for name in COUNTERS)
+            names = self._on_loop(partial(_reported_names, self._node))
+            for start in range(0, len(names), AT_A_TIME):
+                samples += self._on_loop(
+                    partial(_singleton_samples, self._node, names[start : start + AT_A_TIME])
+                )
+        except TimeoutError:
+            return []
+        return samples
+
+    def _on_loop(self, read: Callable[[], T]) -> T:
+        return call_on_loop(self._loop, read, ANSWER_S)
+
+
+def _samples(node: Node) -> Iterator[_Sample]:
+    health = node.health()
+    yield _Sample("responsive", True)
+    yield _Sample("live", health.live)
+    yield _Sample("ready", health.ready)
+    try:
+        store, singletons = node.store, node.singletons
+    except RuntimeError:  # the node is not open yet
+        return
+    vitals, status, kernel, tally = node.vitals(), store.status(), node.kernel, singletons.tally
+    values = {
+        "draining": singletons.draining,
+        "loop_delay_seconds": vitals.loop_delay_s,
+        "loop_blocked": kernel.scheduler.slow_reports,
+        "memory_bytes": vitals.memory_bytes,
+        "processes": len(kernel.cells),
+        "process_crashes": kernel.crashes,
+        "supervisor_restarts": kernel.restarts,
+        "mailboxes_over_limit": len(kernel.mailboxes.over_limit),
+        "session_left_seconds": vitals.session_left_s,
+        "session_losses": store.session.losses,
+        "linked_nodes": len(node.nodes()),
+        "singletons": singletons.count(),
+        "singletons_owned": len(tally.owned_by(node.name)),
+        "singletons_unowned": len(tally.unowned),
+        "singletons_failing": len(tally.failing),
+        "singletons_paused": len(tally.paused),
+        "ownership_changes": tally.ownerships_ended,
+        "store_has_leader": status.leader is not None,
+        "store_is_leader": status.leader == node.name,
+        "store_term": status.term,
+        "store_revision": status.revision,
+        "store_keys": status.keys,
+        "store_commit_index": vitals.commit_index,
+        "store_applied_index": vitals.applied_index,
+        "log_bytes": vitals.log_bytes,
+        "log_fsync_p99_seconds": vitals.fsync_p99_s,
+        "snapshot_bytes": vitals.snapshot_bytes,
+        "snapshot_index": vitals.snapshot_index,
+        "disk_free_bytes": vitals.free_disk_bytes,
+    }
+    yield from (_Sample(name, value) for name, value in values.items())
+    for one in store.members() if isinstance(store, RaftStore) else ():
+        if one.behind is not None:
+            yield _Sample("replica_running", bool(one.running), {"replica": one.node})
+            yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
+    yield from _link_samples(node)
+
+
+def _link_samples(node: Node) -> Iterator[_Sample]:
+    for peer, link in node.link_stats().items():
+        yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
+        for lane, stats in (("control", link.control), ("signals", link.signals)):
+            labels = {"peer": peer, "lane": lane}
+            yield _Sample("lane_queued_bytes", stats.queued_bytes, labels)
+            yield _Sample("lane_bytes_sent", stats.bytes_sent, labels)
+            yield _Sample("lane_bytes_received", stats.bytes_received, labels)
+            yield _Sample("lane_messages_sent", stats.messages_sent, labels)
+            yield _Sample("lane_suspended", stats.suspended, labels)
+            yield _Sample("lane_refused", stats.refused, labels)
+            yield _Sample("lane_throttled_seconds", stats.throttled_s, labels)
+
+
+def _reported_names(node: Node) -> list[bytes]:
+    """The encoded names of the singletons that this node owns, and of those that fail to start."""
+    try:
+        tally = node.singletons.tally
+    except RuntimeError:  # the node is not open yet
+        return []
+    owned = tally.owned_by(node.name)
+    return [*owned, *tally.failing.difference(owned)]
+
+
+def _singleton_samples(node: Node, names: list[bytes]) -> list[_Sample]:
+    samples = []
+    for name in map(decode_name, names):
+        status = node.singletons.status_of(name)
+        if status is None:  # it was removed during the scrape
+            continue
+        labels = {"name": name if isinstance(name, str) else repr(name), "kind": status.kind}
+        if status.failed_starts:
+            samples.append(_Sample("singleton_failed_starts", status.failed_starts, labels))
+        if status.owner == node.name:
+            samples.append(_Sample("singleton_fence", status.fence, labels))
+            pid = node.singletons.pid_of(name)
+            if pid is not None and (cell := node.kernel.find(pid)) is not None:
+                samples.append(_Sample("singleton_mailbox_messages", cell.waiting(), labels))
+    return samples
 
 
 def _family(name: str) -> Metric:
     if name in COUNTERS:
-        return CounterMetricFamily(
-            f"quorate_lane_{name.replace('throttled_s', 'throttled_seconds')}", COUNTERS[name]
-        )
-    return GaugeMetricFamily(f"quorate_{name}", GAUGES[name])
+        return CounterMetricFamily(f"quorate_{name}", COUNTERS[name])
+    return GaugeMetricFamily(f"quorate_{name}", GAUGES.get(name) or PER_SINGLETON[name])

@@ -78,7 +78,7 @@ class Kernel:
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
-        self.crashes = 0
+        self.crashes = self.restarts = 0
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)

@@ -388,6 +388,7 @@ class Supervisor(GenServer):
         If an exception ended a process, only its type is logged here, because the crash report has the
         details that may be shown. An exception from `__init__` has no other report, so it is logged in full.
         """
+        self._quorate_cell.kernel.restarts += verdict.action is Action.RESTART
         id = verdict.rule.spec.id
         error = reason if isinstance(reason, BaseException) else None
         shown = type(error).__qualname__ if error is not None and pid is not None else safe_repr(reason)

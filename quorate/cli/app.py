@@ -189,6 +189,9 @@ def node(
     metrics: Annotated[
         str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
     ] = None,
+    metrics_per_singleton: Annotated[
+        bool, typer.Option("--metrics-per-singleton", help="Add metrics with the name of each singleton.")
+    ] = False,
     drain_s: Annotated[
         float, typer.Option(min=0.0, help="How long SIGTERM waits for the handoff, in seconds.")
     ] = connect.DRAIN_S,
@@ -222,6 +225,7 @@ def node(
         version=app_version,
         tags=tags_of(tag),
         metrics=metrics,
+        metrics_per_singleton=metrics_per_singleton,
         listen_host=listen_host,
         topology=topology,
         watchdog=watchdog,

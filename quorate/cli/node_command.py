@@ -55,6 +55,7 @@ class NodeOptions:
     zone: str = ""
     version: str = ""
     metrics: str | None = None
+    metrics_per_singleton: bool = False
     tags: dict[str, str] = field(default_factory=dict)
     topology: str = "on-demand"
     listen_host: str | None = None
@@ -131,14 +132,16 @@ async def serve(options: NodeOptions) -> int:
     )
     orders = Orders()
     with orders.from_signals():
-        async with _metrics(node, options.metrics):
+        async with _metrics(node, options.metrics, per_singleton=options.metrics_per_singleton):
             return await _Serving(node, options, orders).run()
 
 
 @contextlib.asynccontextmanager
-async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
+async def _metrics(node: Node, at: str | None, *, per_singleton: bool) -> AsyncIterator[None]:
     """Serve the node's metrics at an address, if there is one. Raises `ConfigError`, `CommandFailed`."""
     if at is None:
+        if per_singleton:
+            raise ConfigError("--metrics-per-singleton needs --metrics HOST:PORT")
         yield
         return
     try:
@@ -158,7 +161,7 @@ async def _metrics(node: Node, at: str | None) -> AsyncIterator[None]:
     except (OSError, UnicodeError) as error:  # the second for some invalid host names
         raise CommandFailed(f"cannot serve metrics at {address}: {error}") from error
     try:
-        with NodeCollector(node):
+        with NodeCollector(node, per_singleton=per_singleton):
             yield
     finally:
         await asyncio.to_thread(server.shutdown)

@@ -1,15 +1,18 @@
 """Health checks from outside of a node's event loop: from another thread, and by systemd."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from typing import TypeVar
 
 from quorate.core import Timer
 from quorate.core.runtime.systemd import ServiceManager
 from quorate.node import Node
 
 from .health import Health
+
+T = TypeVar("T")
 
 ANSWER_S = 2.0  # for which another thread waits for the node's event loop
 STATUS_S = 10.0  # between reports to systemd, if it has no watchdog for this process
@@ -27,15 +30,30 @@ def health(node: Node, *, timeout_s: float = ANSWER_S) -> Health:
         return Health(live=True, ready=False, why="the node is not open")
     if asyncio._get_running_loop() is loop:
         return node.health()
-    answer: Future[Health] = Future()
     try:
-        loop.call_soon_threadsafe(lambda: answer.set_result(node.health()))
-        return answer.result(timeout_s)
+        return call_on_loop(loop, node.health, timeout_s)
+    except TimeoutError as error:
+        return Health(live=False, ready=False, why=str(error))
+
+
+def call_on_loop(loop: asyncio.AbstractEventLoop, read: Callable[[], T], timeout_s: float) -> T:
+    """Call `read` on the loop of another thread, and return its result. Raises `TimeoutError`, also if the loop is closed."""
+    answer: Future[T] = Future()
+
+    def call() -> None:
+        try:
+            answer.set_result(read())
+        except Exception as error:  # noqa: BLE001 -- raised in the caller
+            answer.set_exception(error)
+
+    try:
+        loop.call_soon_threadsafe(call)
     except RuntimeError:
-        return Health(live=False, ready=False, why="the node's event loop is closed")
+        raise TimeoutError("the node's event loop is closed") from None
+    try:
+        return answer.result(timeout_s)
     except TimeoutError:
-        why = f"the node's event loop has not responded for {timeout_s:g} s"
-        return Health(live=False, ready=False, why=why)
+        raise TimeoutError(f"the node's event loop has not responded for {timeout_s:g} s") from None
 
 
 @contextmanager

@@ -23,6 +23,7 @@ from .singleton_records import (
     decode_owner,
     decode_spec,
 )
+from .tally import Tally
 
 log = logging.getLogger("quorate.registry")
 
@@ -64,6 +65,7 @@ class Directory:
         self.owners: dict[bytes, OwnerRecord] = {}
         self.failures: dict[bytes, StartFailure] = {}
         self._failed_at: dict[bytes, float] = {}  # when this node saw each of them
+        self.tally = Tally()
         self.members: dict[str, Member] = {}
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
@@ -214,6 +216,9 @@ class Directory:
             log.error("cannot decode the record %r, so it is ignored: %s", item.key, error)
             return None
 
+    def _count(self, name: bytes) -> None:
+        self.tally.update(name, self.spec(name), owned=name in self.owners, failing=name in self.failures)
+
     def _want(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(WANTS) :]
         before, want = self.wants.get(name), self._read(decode_spec, item)
@@ -221,8 +226,10 @@ class Directory:
         if partitioned is not None or name in self.partitioned:
             self._partitioned(name, partitioned)
             if before is None and want is partitioned:
+                self._count(name)
                 return
         _set(self.wants, name, None if partitioned else want)
+        self._count(name)
         if is_partition(name):
             self.partitions += (name in self.wants) - (before is not None)
         if self._listener is not None:
@@ -251,7 +258,9 @@ class Directory:
     def _owner(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(OWNERS) :]
         own = self._read(decode_owner, item)
+        self.tally.owner_changed(name, self.spec(name), self.owners.get(name), own)
         _set(self.owners, name, own)
+        self._count(name)
         if self._listener is not None:
             self._listener.owner_changed(name, own, revision)
 
@@ -259,6 +268,7 @@ class Directory:
         name = key[len(FAILURES) :]
         _set(self.failures, name, self._read(decode_failure, item))
         _set(self._failed_at, name, self._clock.monotonic() if name in self.failures else None)
+        self._count(name)
         if self._listener is not None:
             self._listener.failure_changed(name)
             self._listener.place_changed(name)

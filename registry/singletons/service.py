@@ -100,6 +100,7 @@ class Singletons:
         self._codec = node.kernel.codec
         self._transport = SingletonTransport(node, self)
         self._directory = Directory(store, self._codec, self._clock)
+        self.tally = self._directory.tally  # for monitoring
         self._parking = Parking(disk)
         self._wants = Wants(node, store, self._directory)
         self._router = Router(node, self._directory, self._transport, self._wants.add_partition)

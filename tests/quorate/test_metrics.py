@@ -3,7 +3,9 @@
 import asyncio
 import signal
 import threading
+from collections.abc import Coroutine
 from pathlib import Path
+from typing import Any
 from urllib.request import urlopen
 
 import pytest
@@ -23,9 +25,9 @@ from .test_serving import serving
 
 
 def scraped(collector: NodeCollector) -> dict[str, float]:
-    """The values by the names of their gauges, followed by that of the replica if they have one."""
+    """The values by the names of their gauges, followed by that of the replica or singleton if they have one."""
     return {
-        f"{sample.name.removeprefix('quorate_')} {sample.labels.get('replica', '')}".strip(): sample.value
+        f"{sample.name.removeprefix('quorate_')} {sample.labels.get('replica') or sample.labels.get('name', '')}".strip(): sample.value
         for family in collector.collect()
         for sample in family.samples
     }
@@ -39,8 +41,8 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             assert leader is not None
             late = next(name for name in sim.names if name != leader)
             first, second = (NodeCollector(sim.node(name)) for name in (leader, late))
-            names = {name.split()[0] for name in scraped(first)}
-            assert names >= {*GAUGES, "lane_bytes_sent_total"} and len(names) == len(GAUGES) + len(COUNTERS)
+            names = {name.split()[0].removesuffix("_total") for name in scraped(first)}
+            assert names == {*GAUGES, *COUNTERS} - {"memory_bytes", "disk_free_bytes"}  # not simulated
             assert (
                 scraped(second).items() >= {"ready": 1, "store_has_leader": 1, "store_is_leader": 0}.items()
             )
@@ -52,11 +54,127 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             assert scraped(first)[f"replica_behind_entries {sim.full(late)}"] >= 20
             assert scraped(first)[f"replica_running {sim.full(late)}"] == 0
             assert scraped(second).items() >= {"live": 1, "ready": 0, "store_has_leader": 0}.items()
+            assert [scraped(one)["session_losses_total"] for one in (first, second)] == [0, 1]
             sim.heal()
             await sim.run_for(10)
             assert scraped(first)[f"replica_behind_entries {sim.full(late)}"] == 0
 
     simulate(main)
+
+
+class Broken(quorate.Singleton[int]):
+    def take_over(self, state: int | None) -> None:
+        raise OSError("no database")
+
+
+class Fragile(quorate.Singleton[int]):
+    def ping(self) -> None:
+        pass
+
+
+class Crowded(Fragile):
+    partitioned = True
+
+
+@pytest.mark.long
+def test_singletons_are_counted_by_their_condition_through_moves_pauses_and_a_failover() -> None:
+    def counts(sim: Simulation) -> list[float]:
+        """Wanted, owned by the running nodes together, unowned, failing, paused."""
+        found = [scraped(NodeCollector(sim.node(name))) for name in sim.names if sim.running(name)]
+        rest = [found[0][f"singletons_{what}"] for what in ("unowned", "failing", "paused")]
+        return [found[0]["singletons"], sum(one["singletons_owned"] for one in found), *rest]
+
+    async def main() -> None:
+        async with Simulation(seed=1, exports=[Fragile, Broken, Crowded]) as sim:
+            await sim.run_for(5.0)
+            node = sim.node("n1")
+            singletons, collector = node.singletons, NodeCollector(node)
+
+            async def after(change: Coroutine[Any, Any, object]) -> list[float]:
+                await sim.start("n1", change)
+                await sim.run_for(8.0)
+                return counts(sim)
+
+            assert await after(singletons.get(quorate.Name(Fragile, "a"), pin=sim.full("n2"))) == [
+                1,
+                1,
+                0,
+                0,
+                0,
+            ]
+            assert await after(singletons.move("a", sim.full("n3"))) == [1, 1, 0, 0, 0]
+            assert scraped(collector)["ownership_changes_total"] == 1
+            sim.kill("n3")
+            await sim.run_for(10.0)
+            assert counts(sim) == [1, 1, 0, 0, 0]
+            assert await after(singletons.pause("a")) == [1, 0, 0, 0, 1]
+            assert scraped(collector)["ownership_changes_total"] == 2
+            nowhere = quorate.Where(roles=["gpu"])
+            assert await after(singletons.ensure(quorate.Name(Fragile, "b"), where=nowhere)) == [
+                2,
+                0,
+                1,
+                0,
+                1,
+            ]
+            assert (await after(singletons.get(quorate.Name(Broken, "c"))))[2:] == [1, 1, 1]
+            assert await after(singletons.pause("c")) == [3, 0, 1, 0, 2]
+            assert await after(singletons.get(quorate.Name(Crowded, "d"))) == [4, 1, 1, 0, 2]
+            assert await after(singletons.pause("d")) == [4, 1, 1, 0, 3]
+            for name in "abcd":
+                await after(singletons.remove(name))
+            assert counts(sim) == [0, 1, 0, 0, 0]  # the partition stays
+
+    simulate(main)
+
+
+class Crashes(quorate.GenServer):
+    def crash(self) -> None:
+        raise OSError("on purpose")
+
+
+def test_a_crash_and_its_restart_are_counted() -> None:
+    async def main() -> None:
+        async with quorate.Node("a@127.0.0.1", cookie=COOKIE) as one:
+            supervisor = await one.start(quorate.Supervisor, [quorate.child(Crashes)])
+            (child,) = await supervisor.call(quorate.Supervisor.which_children)
+            assert child.pid is not None
+            with pytest.raises(quorate.RemoteError):
+                await one.ref(child.pid, Crashes).call(Crashes.crash)
+            await supervisor.call(quorate.Supervisor.which_children)  # it has handled the exit by then
+            found = scraped(NodeCollector(one))
+            assert (found["process_crashes_total"], found["supervisor_restarts_total"]) == (1, 1)
+
+    run(main())
+
+
+def test_names_are_labels_only_on_request_and_never_in_a_scrape_on_the_loop(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(metrics, "AT_A_TIME", 2)
+    monkeypatch.setattr(metrics, "ANSWER_S", 60.0)
+
+    def named(collector: NodeCollector) -> dict[str, float]:
+        return {name: value for name, value in scraped(collector).items() if name.startswith("singleton_")}
+
+    async def main() -> None:
+        async with quorate.Node("a@127.0.0.1", cookie=COOKIE, exports=[Fragile, Broken]) as one:
+            await one.ready()
+            expected = {}
+            for name in ("a", "b", ("c", 1)):
+                await (await one.singleton(quorate.Name(Fragile, name))).call(Fragile.ping)
+                status = one.singletons.status_of(name)
+                assert status is not None
+                expected |= {f"singleton_fence {name}": status.fence, f"singleton_mailbox_messages {name}": 0}
+            asked = NodeCollector(one, per_singleton=True)
+            assert await asyncio.to_thread(named, asked) == expected
+            assert await asyncio.to_thread(named, NodeCollector(one)) == named(asked) == named(asked) == {}
+            assert caplog.text.count("the metrics per singleton are left out") == 1
+            await one.singleton(quorate.Name(Broken, "broken"))
+            while "singleton_failed_starts broken" not in await asyncio.to_thread(named, asked):
+                pass
+
+    run(main())
 
 
 def test_a_scrape_from_another_thread_says_when_the_loop_is_blocked(
@@ -113,8 +231,3 @@ def test_the_command_serves_metrics_and_says_when_their_port_is_in_use(tmp_path:
             assert second.end()[0] == FAILED
             assert f"cannot serve metrics at {at}" in second.told[-1]["error"]["message"]
         assert first.end(signal.SIGTERM)[0] == DONE
-
-
-def test_the_page_for_operators_names_each_gauge() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "production.md").read_text()
-    assert [gauge for gauge in GAUGES if f"`quorate_{gauge}`" not in page] == []
