@@ -28,6 +28,11 @@ spec:
               value: $(IP):9101
           ports:
             - {name: quorate, containerPort: 9101}
+          livenessProbe:
+            exec: {command: [quorate, health, --live]}
+            initialDelaySeconds: 30
+            periodSeconds: 30
+            timeoutSeconds: 10
           readinessProbe:
             exec: {command: [quorate, health]}
             periodSeconds: 10

@@ -7,6 +7,7 @@ metadata:
 spec:
   clusterIP: None
   # Nodes must find each other before they are ready: the first start needs all of them.
+  # A draining node is not ready either, and the others must reach it to take its singletons over.
   publishNotReadyAddresses: true
   selector: {app: quorate}
   ports:
@@ -57,7 +58,7 @@ spec:
             - {name: quorate, containerPort: 9101}
           volumeMounts:
             - {name: data, mountPath: /data}
-          # Restart a pod only if its node cannot recover. Readiness means that names are available, not that it leads.
+          # Restart a pod only if its node cannot recover. A ready node is up to date and not draining; it need not lead.
           livenessProbe:
             exec: {command: [quorate, health, --live]}
             initialDelaySeconds: 30

@@ -1,0 +1,142 @@
+"""The alert rules and the Grafana board in `deploy/monitoring/` are valid, and each rule fires when it should."""
+
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from quorate.metrics import COUNTERS, GAUGES, PER_SINGLETON
+
+ROOT = Path(__file__).parents[3]
+ALERTS = ROOT / "deploy" / "monitoring" / "alerts.yaml"
+RULES = {rule["alert"]: rule for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
+BOARD = (ALERTS.parent / "grafana.json").read_text()
+METRICS = {f"quorate_{name}" for name in (*GAUGES, *PER_SINGLETON, *(f"{name}_total" for name in COUNTERS))}
+
+needs_promtool = pytest.mark.skipif(
+    shutil.which("promtool") is None, reason="promtool is not installed: it comes with Prometheus"
+)
+
+# The values of a node in each minute of an hour, in promtool's notation: "1x60" is constant, "0+1x60" rises.
+HEALTHY = {
+    "up": "1x60",
+    "quorate_responsive": "1x60",
+    "quorate_live": "1x60",
+    "quorate_ready": "1x60",
+    "quorate_draining": "0x60",
+    "quorate_session_left_seconds": "2.5x60",
+    "quorate_session_losses_total": "0x60",
+    "quorate_singletons_unowned": "0x60",
+    "quorate_singletons_failing": "0x60",
+    "quorate_ownership_changes_total": "7x60",
+    "quorate_store_term": "3x60",
+    "quorate_replica_running": "1x60",
+    "quorate_loop_delay_seconds": "0.01x60",
+    "quorate_log_fsync_p99_seconds": "0.01x60",
+    "quorate_mailboxes_over_limit": "0x60",
+    "quorate_disk_free_bytes": "1e9x60",
+    "quorate_snapshot_bytes": "1e6x60",
+    "quorate_clock_skew_seconds": "0.1x60",
+}
+CUT_OFF = {"quorate_ready": "0x60", "quorate_session_left_seconds": "0x60"}
+FAILOVER = {
+    "up": "1x56 0 0 1 1",
+    "quorate_ready": "1x58 0 1",
+    "quorate_session_left_seconds": "2x58 0 2",
+    "quorate_session_losses_total": "0x58 1 1",
+    "quorate_singletons_unowned": "0x58 500 0",
+    "quorate_ownership_changes_total": "0x58 500 900",
+    "quorate_store_term": "3x58 4 4",
+    "quorate_replica_running": "1x56 0 0 1 1",
+    "quorate_loop_delay_seconds": "0x58 4 0",
+}
+# What differs from `HEALTHY`, and all alerts that fire after the hour.
+CASES: list[tuple[dict[str, str], list[str]]] = [
+    ({}, []),
+    (FAILOVER, []),
+    (CUT_OFF, ["NoQuorum", "NodeNotReady"]),
+    ({"quorate_ready": "0x60", "quorate_singletons_unowned": "2x60"}, ["NodeNotReady"]),  # its copy is old
+    ({"quorate_singletons_unowned": "2x60"}, ["SingletonsUnowned"]),
+    ({"quorate_singletons_failing": "2x60"}, ["SingletonsFailing"]),
+    ({"quorate_live": "0x60"}, ["NodeFailed"]),
+    ({"quorate_responsive": "0x60"}, ["LoopBlocked"]),
+    ({"up": "0x60"}, ["NodeDown"]),
+    ({"quorate_replica_running": "0x60"}, ["ReplicaDown"]),
+    ({"quorate_ownership_changes_total": "0+1x60"}, ["SingletonsKeepMoving"]),
+    ({"quorate_session_losses_total": "0x57 1 2 3"}, ["SessionsLost"]),
+    ({"quorate_store_term": "3+1x60"}, ["FrequentElections"]),
+    ({"quorate_loop_delay_seconds": "0 0.4 " * 31}, ["LoopSlow"]),
+    ({"quorate_log_fsync_p99_seconds": "0.3x60"}, ["DiskSlow"]),
+    ({"quorate_mailboxes_over_limit": "1x60"}, ["MailboxOverLimit"]),
+    ({"quorate_snapshot_bytes": "3e8x60"}, ["DiskAlmostFull"]),
+    ({"quorate_ready": "0x60", "quorate_draining": "1x60"}, ["StillDraining"]),
+    ({"quorate_clock_skew_seconds": "-3x60"}, ["ClockSkew"]),
+]
+
+
+def promtool(command: str, content: Any, folder: Path) -> None:
+    (folder / "rules.json").write_text(json.dumps(content))
+    arguments = ["promtool", command, "rules", str(folder / "rules.json")]
+    ran = subprocess.run(arguments, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.long
+@needs_promtool
+def test_each_rule_fires_for_its_symptom_alone_and_none_for_a_failover(tmp_path: Path) -> None:
+    assert {f"Quorate{alert}" for _, alerts in CASES for alert in alerts} == {*RULES}
+    labels = '{job="quorate", instance="a:9102", node="a"}'
+    tests = [
+        {
+            "name": str(changes),
+            "interval": "1m",
+            "input_series": [
+                {"series": metric + labels, "values": values.strip()}
+                for metric, values in (HEALTHY | changes).items()
+            ],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))',
+                    "eval_time": "60m",
+                    "exp_samples": [
+                        {"labels": f'{{alertname="Quorate{one}"}}', "value": 1} for one in alerts
+                    ],
+                }
+            ],
+        }
+        for changes, alerts in CASES
+    ]
+    promtool("test", {"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": tests}, tmp_path)
+
+
+@pytest.mark.long
+@needs_promtool
+def test_the_rules_and_the_queries_of_the_board_parse(tmp_path: Path) -> None:
+    queries = [target["expr"] for panel in json.loads(BOARD)["panels"] for target in panel["targets"]]
+    board = [
+        {"record": f"query{number}", "expr": query.replace("$__rate_interval", "1m")}
+        for number, query in enumerate(queries)
+    ]
+    promtool("check", {"groups": [{"name": "all", "rules": [*RULES.values(), *board]}]}, tmp_path)
+
+
+def test_the_rules_and_the_board_use_only_metrics_that_exist() -> None:
+    assert {*re.findall(r"quorate_\w+", ALERTS.read_text() + BOARD)} <= METRICS
+
+
+def test_the_page_names_exactly_the_metrics_that_exist() -> None:
+    page = (ROOT / "docs" / "monitoring.md").read_text()
+    assert {*re.findall(r"`(quorate_\w+)`", page)} == METRICS
+
+
+def test_each_rule_points_to_a_section_that_names_it() -> None:
+    sections = re.findall(
+        r"^## (.*)\n((?:(?!## ).*\n)*)", (ROOT / "docs" / "troubleshooting.md").read_text(), re.MULTILINE
+    )
+    texts = {f"docs/troubleshooting.md#{title.lower().replace(' ', '-')}": text for title, text in sections}
+    assert [name for name, rule in RULES.items() if name not in texts[rule["annotations"]["runbook"]]] == []
