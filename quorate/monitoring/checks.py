@@ -64,7 +64,7 @@ def notify_systemd(node: Node) -> Iterator[None]:
     the watchdog (`WatchdogSec=`) while the node is live. Without systemd, it sends nothing.
     """
     manager = ServiceManager()
-    timer: Timer
+    timer: Timer | None = None
 
     def report() -> None:
         nonlocal timer
@@ -79,5 +79,6 @@ def notify_systemd(node: Node) -> Iterator[None]:
     try:
         yield
     finally:
-        timer.cancel()
+        if timer is not None:
+            timer.cancel()
         manager.tell("STOPPING=1")

@@ -160,7 +160,7 @@ def test_names_are_labels_only_on_request_and_never_in_a_scrape_on_the_loop(
     async def main() -> None:
         async with quorate.Node("a@127.0.0.1", cookie=COOKIE, exports=[Fragile, Broken]) as one:
             await one.ready()
-            expected = {}
+            expected: dict[str, float] = {}
             for name in ("a", "b", ("c", 1)):
                 await (await one.singleton(quorate.Name(Fragile, name))).call(Fragile.ping)
                 status = one.singletons.status_of(name)

@@ -57,7 +57,7 @@ def test_a_node_that_has_a_session_but_gets_no_entries_is_not_ready() -> None:
 
 def test_a_node_is_not_ready_while_it_starts_drains_or_is_closed_but_while_it_is_cordoned() -> None:
     class Asks(quorate.Application):
-        async def start(self, *args: Any) -> Any:
+        async def start(self, node: Any) -> Any:
             await node.ready()
             assert node.health() == Health(True, False, "the node is still starting")
             return await node.start(quorate.DynamicSupervisor)
