@@ -170,7 +170,7 @@ class StatemCell(ServerCell):
             self.driver = self.kernel.task_cache.of(self)
             self.driver.begin(steps)
         if scheduler.monitor.tick != tick:
-            scheduler.ticked(self.describe, tick)
+            scheduler.ticked(self, tick)
         return pending
 
     def set_idle_timeout(self, timeout_s: float | None) -> None:

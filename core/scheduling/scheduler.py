@@ -10,12 +10,13 @@ import asyncio
 import contextvars
 import math
 from collections import deque
-from collections.abc import Callable
 from typing import NoReturn, Protocol
 
 from quorate.core.runtime.ports import Clock, LoopMonitor
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.pid import Pid
+
+from .profile import Profile
 
 log = SafeLogger("quorate.process")
 
@@ -23,7 +24,16 @@ TURN_S = 0.01  # a longer turn ends at the next tick of the loop monitor
 DEPTH_LIMIT = 10  # for nested calls that are handled in their callers' turns
 
 
-class Runnable(Protocol):
+class Timed(Protocol):
+    """A process, or a part of one, whose steps are timed."""
+
+    @property
+    def pid(self) -> Pid | None: ...
+
+    def describe(self) -> str: ...
+
+
+class Runnable(Timed, Protocol):
     """A process in the run queue."""
 
     scheduled: bool  # in the queue or running, so it must not be queued again
@@ -35,8 +45,6 @@ class Runnable(Protocol):
     def broken(self, error: BaseException) -> None:
         """End the process, because `run` raised. That is a bug in this library."""
         ...
-
-    def describe(self) -> str: ...
 
 
 class ClockMonitor:
@@ -66,6 +74,7 @@ class _Marker:
     """A place in the run queue. `reached` is resolved when its turn comes."""
 
     __slots__ = ("reached", "scheduled")
+    pid = None
 
     def __init__(self, reached: "asyncio.Future[None]") -> None:
         self.reached = reached
@@ -156,13 +165,13 @@ class Scheduler:
                 if isinstance(error, KeyboardInterrupt):
                     self.pass_on(error)
             if monitor.tick != tick:
-                self.ticked(process.describe, tick)
+                self.ticked(process, tick)
                 if self._clock.monotonic() - self._turned > TURN_S:
                     break
         if ready and not self._armed:
             self.arm()
 
-    def ticked(self, describe: Callable[[], str], tick: float, where: str = "") -> None:
+    def ticked(self, process: Timed, tick: float, where: str = "") -> None:
         """Report a process if it has blocked the loop for too long.
 
         Call this if the monitor's tick has changed during a step of the process.
@@ -171,8 +180,20 @@ class Scheduler:
         """
         now = self._clock.monotonic()
         seconds = now - max(self.monitor.blocked_since(tick), self._turned)
+        if type(self.monitor) is Profile:
+            self.monitor.count(process.pid, tick)
         if seconds > self.slow_s:
-            self._report_slow(describe(), now - seconds, seconds, where)
+            self._report_slow(process.describe(), now - seconds, seconds, where)
+
+    def start_profile(self) -> Profile:
+        """Measure each step from now on. Call this, and `stop_profile`, outside of all processes."""
+        if not isinstance(self.monitor, Profile):
+            self.monitor = Profile(self._clock, self.monitor)
+        return self.monitor
+
+    def stop_profile(self) -> None:
+        if isinstance(self.monitor, Profile):
+            self.monitor = self.monitor.monitor
 
     def _report_slow(self, who: str, began: float, seconds: float, where: str) -> None:
         """Log that a process blocked the loop.

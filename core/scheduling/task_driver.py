@@ -23,6 +23,7 @@ from typing import Any, Protocol, TypeVar, cast
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, CallContext
+from quorate.core.values.pid import Pid
 from quorate.core.values.text import safe_repr
 
 from .scheduler import Scheduler
@@ -68,6 +69,9 @@ class DrivenProcess(Protocol):
         ...
 
     def broken(self, error: BaseException) -> None: ...
+
+    @property
+    def pid(self) -> Pid: ...
 
     def describe(self) -> str: ...
 
@@ -334,7 +338,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
             awaited = self._advance(error)
         finally:
             if scheduler.monitor.tick != tick:
-                scheduler.ticked(self._stepped.describe, tick, went_on(self._steps))
+                scheduler.ticked(self._stepped, tick, went_on(self._steps))
         return self._pause() if awaited is self else awaited
 
     def _advance(self, error: BaseException | None) -> Any:

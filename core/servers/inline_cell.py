@@ -59,7 +59,7 @@ class InlineServerCell(ServerCell):
                 failure = error
             else:
                 if monitor.tick != tick:
-                    self.kernel.scheduler.ticked(self.describe, tick, f"in {name}")
+                    self.kernel.scheduler.ticked(self, tick, f"in {name}")
                 if type(result) is CoroutineType:
                     return self._step_inline(name, args, kwargs, result)
                 if self._current is not _INLINE or result is LATER:
@@ -77,7 +77,7 @@ class InlineServerCell(ServerCell):
                     self.become_idle()
                 return result
             if monitor.tick != tick:
-                self.kernel.scheduler.ticked(self.describe, tick, f"in {name}")
+                self.kernel.scheduler.ticked(self, tick, f"in {name}")
             try:
                 return self._failed_inline(failure, name, args, kwargs, frames=1)
             finally:
@@ -161,7 +161,7 @@ class InlineServerCell(ServerCell):
         finally:
             scheduler.depth -= 1
             if scheduler.monitor.tick != tick:
-                scheduler.ticked(self.describe, tick, went_on(steps))
+                scheduler.ticked(self, tick, went_on(steps))
         if failure is not None:
             try:
                 return self._failed_inline(failure, name, args, kwargs)

@@ -102,6 +102,10 @@ class ReentrantCall(CallContext):
     def broken(self, error: BaseException) -> None:
         self.cell.broken(error)
 
+    @property
+    def pid(self) -> Pid:
+        return self.cell.pid
+
     def describe(self) -> str:
         return f"{self.cell.describe()} in {self.request.method}"
 

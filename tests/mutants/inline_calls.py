@@ -256,7 +256,7 @@ INLINE_CALLS = (
         "who holds up the loop in a call at once is not reported",
         "servers/inline_cell.py",
         "                if monitor.tick != tick:\n"
-        '                    self.kernel.scheduler.ticked(self.describe, tick, f"in {name}")\n',
+        '                    self.kernel.scheduler.ticked(self, tick, f"in {name}")\n',
         "",
         first="runtime/test_blocked_loop.py::test_a_method_that_holds_the_loop_is_reported_by_its_name[simulation]",
     ),

@@ -384,9 +384,14 @@ def test_a_turn_of_many_is_not_what_one_of_them_took() -> None:
     """With rare checks, time from before the current turn is not attributed to a process in this turn."""
     reported: list[str] = []
 
-    def who() -> str:
-        reported.append("it")
-        return "it"
+    class Who:
+        pid = None
+
+        def describe(self) -> str:
+            reported.append("it")
+            return "it"
+
+    who = Who()
 
     async def main() -> None:
         clock = ManualClock()
