@@ -6,6 +6,7 @@ node with the first point at or after the key's own position.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from itertools import groupby
 
 from .encoding import Key, hash64, hashes_of
 from .placement import Placement, named
@@ -92,6 +93,14 @@ class Ring(Placement):
                 if len(found) == count:
                     break
         return found
+
+    def arcs(self, steps: int) -> list[tuple[str, int]]:
+        """For a drawing: the owners of `steps` evenly spaced places, as pairs of a node and how many it has in a row."""
+        if not self._points:
+            return []
+        places = (bisect_left(self._points, step * 2**64 // steps) for step in range(steps))
+        owners = (self._owners[place % len(self._points)] for place in places)
+        return [(node, len(list(run))) for node, run in groupby(owners)]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Ring) and (self._nodes, self._points) == (other._nodes, other._points)

@@ -23,3 +23,4 @@ class LinkStats:
     control: LaneStats
     signals: LaneStats
     skew_s: float | None  # by which the wall clock of the peer is ahead; None until that is measured
+    missed_heartbeats: int  # in a row, from the peer

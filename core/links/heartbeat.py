@@ -7,6 +7,8 @@ sent still waits in its sockets. So a tick that comes late never declares a peer
 
 from enum import Enum
 
+SILENCE = "nothing was received"  # the reason for the end of a link begins with this if the peer was silent
+
 
 class HeartbeatAction(Enum):
     """What the caller of `Heartbeat.tick` has to do."""
@@ -43,6 +45,10 @@ class Heartbeat:
         elif self.silent_s(now) >= self.timeout_s:
             return HeartbeatAction.DEAD
         return HeartbeatAction.BEAT
+
+    def missed(self) -> int:
+        """Return for how many intervals no data had arrived at the last tick."""
+        return round((self._ticked_at - self._heard_at) / self.interval_s)
 
     def silent_s(self, now: float) -> float:
         """Return the seconds since the last tick that saw data."""

@@ -26,7 +26,7 @@ from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, Whe
 from .config import KIB
 from .connection import Connection
 from .endpoint import Endpoint
-from .heartbeat import Heartbeat, HeartbeatAction
+from .heartbeat import SILENCE, Heartbeat, HeartbeatAction
 
 log = logging.getLogger("quorate.links")
 
@@ -195,6 +195,7 @@ class Link:
             of(self._control, self._control_counters, 0),
             of(self._signals, self.signals.counters, self.signals.queued_bytes),
             self._skew.skew_s,
+            0 if self._control.heard else self._hearts[Lane.CONTROL].missed(),
         )
 
     def send_names(self, payload: bytes) -> None:
@@ -370,9 +371,7 @@ class Link:
             verdict = heart.tick(now, connection.heard)
             connection.heard = False
             if verdict is HeartbeatAction.DEAD:
-                self.fail(
-                    f"nothing was received on the {lane.label} connection for {heart.silent_s(now):.1f} s"
-                )
+                self.fail(f"{SILENCE} on the {lane.label} connection for {heart.silent_s(now):.1f} s")
                 return
             if self._peer_reason is not None:
                 continue

@@ -25,6 +25,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, ClassVar, get_args
 
 from quorate.core.errors import CalleeExited, ChildStartFailed, ConfigError, NoSuchChild, SupervisorError
@@ -208,6 +209,11 @@ class Supervisor(GenServer):
         """Remove a stopped child from the table. Raises `ChildRunning`, `NoSuchChild`."""
         key = self._key(id)
         await self._asked(lambda tree: tree.delete(key))
+
+    def _quorate_children(self, limit: int) -> tuple[list[Pid], int]:
+        """The processes of the first children, and the number of all, for operators."""
+        rows = self._the_tree().rows
+        return [row.pid for row in islice(rows.values(), limit) if row.pid is not None], len(rows)
 
     def _key(self, child: object) -> Key:
         """The key of the child that the caller named. The argument may be of any type, since it can come from

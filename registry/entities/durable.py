@@ -43,6 +43,9 @@ class Durable(Singleton[Any]):
             )
         return self._quorate_stored
 
+    def _quorate_saved_at(self) -> float | None:
+        return None if self._quorate_stored is None else self._quorate_stored._saved_at
+
     async def retire(self) -> None:
         await super().retire()
         self.state._retired = ClaimLost(self.name, self.fence)

@@ -160,6 +160,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
+    _quorate_checkpoint_at: float | None = None
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -238,6 +239,11 @@ class Singleton(GenServer, Generic[State]):
         await self._quorate_host("make checkpoints").checkpoint(
             self.fence, marked(self, state), _MERGED.get()
         )
+        self._quorate_checkpoint_at = self._quorate_cell.kernel.clock.monotonic()
+
+    def _quorate_saved_at(self) -> float | None:
+        """When this instance has last saved its state, by the monotonic clock."""
+        return self._quorate_checkpoint_at
 
     async def set_reminder(
         self,

@@ -105,6 +105,7 @@ class StoredState:
         self._tables: dict[bytes, dict[bytes, bytes]] = {}  # none is empty
         self._unsaved: dict[bytes, bytes | None] = {}
         self._saving: Pending[None] | None = None  # the last write
+        self._saved_at: float | None = None
         self._failure: Exception | None = None  # why the store will never have what is in memory
         self._refused = False  # the store has refused a write
         self._first: dict[bytes, bytes] = {}  # to be saved with the first change
@@ -265,6 +266,7 @@ class StoredState:
             except FINAL as error:
                 self._failure, self._refused = error, True
                 raise
+            self._saved_at = self._clock.monotonic()
 
         self._saving = self._owned.run(attempt)
 

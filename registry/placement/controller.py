@@ -50,7 +50,7 @@ class Controller:
         self._clear = clear
         self._codec = node.kernel.codec
         self._clock = node.runtime.clock
-        self._planner = Planner(self._look, max_moves=max_moves, settle_s=settle_s)
+        self._planner = Planner(self.look, max_moves=max_moves, settle_s=settle_s)
         self._exclusions = Exclusions()
         self._behind = True  # the planner has missed changes, because this node did not lead
         self._running = False
@@ -108,7 +108,8 @@ class Controller:
         else:
             self._behind = True
 
-    def _look(self, name: bytes) -> PlacementInput | None:
+    def look(self, name: bytes) -> PlacementInput | None:
+        """Everything that decides where a singleton runs, or None if it is not wanted."""
         directory = self._directory
         want = directory.wants.get(name)
         if want is None:

@@ -24,6 +24,7 @@ from .singleton_records import (
     decode_spec,
 )
 from .tally import Tally
+from .timeline import Timeline
 
 log = logging.getLogger("quorate.registry")
 
@@ -69,6 +70,8 @@ class Directory:
         self.members: dict[str, Member] = {}
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
+        self.timeline = Timeline(store, clock, self.wants, self.members)
+        self.version = 0  # rises with each change of the records
         self._store = store
         self._codec = codec
         self._clock = clock
@@ -202,9 +205,14 @@ class Directory:
         return self._failed_at[name] + self.failures[name].rest_s if self.has_failed(name) else float("-inf")
 
     def _each(self, take: Callable[[bytes, KeyValue | None, int], None], events: Sequence[Event]) -> None:
-        self._backlog.add(lambda event: take(event.key, event.now, event.revision), events)
+        self._backlog.add(partial(self._apply, take), events)
+
+    def _apply(self, take: Callable[[bytes, KeyValue | None, int], None], event: Event) -> None:
+        self.version += 1
+        take(event.key, event.now, event.revision)
 
     def _take(self, take: Callable[[bytes, KeyValue | None, int], None], item: KeyValue) -> None:
+        self.version += 1
         take(item.key, item, item.mod_revision)
 
     def _read(self, decode: Callable[[Codec, KeyValue], T], item: KeyValue | None) -> T | None:
@@ -229,6 +237,8 @@ class Directory:
                 self._count(name)
                 return
         _set(self.wants, name, None if partitioned else want)
+        if want is None:
+            self.timeline.removed(name)
         self._count(name)
         if is_partition(name):
             self.partitions += (name in self.wants) - (before is not None)
@@ -258,6 +268,10 @@ class Directory:
     def _owner(self, key: bytes, item: KeyValue | None, revision: int) -> None:
         name = key[len(OWNERS) :]
         own = self._read(decode_owner, item)
+        if self._listener is None:
+            self.timeline.found(name, own)
+        else:
+            self.timeline.owner_changed(name, self.owners.get(name), own)
         self.tally.owner_changed(name, self.spec(name), self.owners.get(name), own)
         _set(self.owners, name, own)
         self._count(name)
@@ -281,6 +295,7 @@ class Directory:
             self.hosts[node] = now.host
         if self._listener is None:
             return
+        self.timeline.on_member(node, before, now)
         hosts = any(one is not None and one.weight > 0 and one.exports for one in (before, now))
         if hosts and (now is None or not now.placed_like(before)):
             self._listener.members_changed()

@@ -59,6 +59,7 @@ from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
+from quorate.registry.survey import Survey
 
 from .context import HostConfig
 from .host import Host
@@ -127,6 +128,7 @@ class Singletons:
             max_moves=max_moves,
             settle_s=settle_s,
         )
+        self.survey = Survey(self._host, self._controller)
         self._session_watch = store.session.subscribe(self._session_changed)
         self._leader_watch = store.subscribe_leader(lambda leader: self._controller.members_changed())
         self._tick_timer: Timer | None = None

@@ -154,3 +154,10 @@ def test_a_ring_without_weight_owns_nothing() -> None:
 def test_an_absurd_weight_is_refused_by_name(weight: float) -> None:
     with pytest.raises(ValueError, match="the weight of a must be between 0 and"):
         Ring({"a": weight})
+
+
+def test_the_arcs_of_a_drawing_cover_the_ring_in_proportion_to_the_weights() -> None:
+    arcs = Ring({"a": 1, "b": 3}).arcs(1000)
+    assert sum(length for _, length in arcs) == 1000
+    assert 200 < sum(length for node, length in arcs if node == "a") < 300
+    assert Ring([]).arcs(10) == []

@@ -1,0 +1,233 @@
+"""Describes the singletons of the cluster for operators, as plain values. Read only.
+
+All of it comes from this node's copy of the store, so it works without a quorum, and may be out of date. Whatever looks at all
+singletons does so in slices. A singleton is identified by its encoded name.
+"""
+
+import asyncio
+import heapq
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import replace
+from itertools import islice
+from typing import Any, TypeVar
+
+from quorate.core import Pid
+from quorate.hashing import Ring
+
+from .entities.singleton import Singleton
+from .placement.controller import Controller
+from .placement.forecast import forecast
+from .records.keys import decode_name, holds_singletons, is_partition
+from .records.members import Member
+from .records.statuses import status_of
+from .records.timeline import Change
+from .singletons.host import Host
+from .singletons.ownership_machine import Phase
+
+T = TypeVar("T")
+
+AT_ONCE = 1000  # singletons that one turn of the loop looks at: a millisecond or two
+PLANNED_AT_ONCE = 200  # the same for a forecast
+EXAMPLES = 5  # names for each kind of move in a forecast
+ARCS = 180  # into which the ring is divided for a drawing
+NEW_NODE = "a new node"  # the name of the node that a forecast adds
+
+RUNNING, MOVING, WAITING, FAILING, PAUSED = "running", "moving", "waiting", "failing", "paused"
+_URGENCY = {FAILING: 0, WAITING: 1, MOVING: 2, PAUSED: 3, RUNNING: 4}
+
+
+class Survey:
+    """See the module. Entities are not listed, but their partitions are."""
+
+    def __init__(self, host: Host, controller: Controller) -> None:
+        self.directory = host.directory
+        self._host = host
+        self._controller = controller
+
+    async def census(self) -> dict[str, Any]:
+        """Count the singletons and the partitions of entities: in all, by their state, and by their node."""
+        kinds: Counter[str] = Counter()
+        states: Counter[str] = Counter()
+        nodes: Counter[str] = Counter()
+        async for some in self._all():
+            for name, placed in some:
+                kinds["partitions" if is_partition(name) else "singletons"] += 1
+                state, node = self._state(name, placed)
+                states[state] += 1
+                if node is not None:
+                    nodes[node] += 1
+        return {
+            "singletons": kinds["singletons"],
+            "partitions": kinds["partitions"],
+            "states": {state: states[state] for state in _URGENCY},
+            "nodes": dict(nodes),
+        }
+
+    async def page(
+        self, text: str, order: str, offset: int, limit: int, *, names: bool = True
+    ) -> dict[str, Any]:
+        """List some of the singletons whose owner, state or (with `names`) name contains `text`.
+
+        `order` is "changed" (the latest first), "name" or "state" (the most urgent first).
+        """
+        text, runs = text.lower(), []
+        encoded = text.encode(errors="replace")
+        async for some in self._all():
+            run = []
+            for name, placed in some:
+                state, node = self._state(name, placed)
+                if text and not (
+                    text == state
+                    or text in (node or "").lower()
+                    or (names and _contains(name, text, encoded))
+                ):
+                    continue
+                changes = self.directory.timeline.changes.get(placed)
+                since = changes[-1].at if changes else 0.0
+                run.append((-since if order == "changed" else _URGENCY[state] * (order == "state"), name))
+            runs.append(sorted(run))
+        found: list[tuple[float, bytes]] = []
+        async for part in _slices(islice(heapq.merge(*runs), offset + limit), AT_ONCE):
+            found += part
+        rows = [self.row(name) for _, name in found[offset:]]
+        return {"total": sum(map(len, runs)), "rows": [row for row in rows if row is not None]}
+
+    def row(self, name: bytes) -> dict[str, Any] | None:
+        """Describe one singleton, or return None if there is none with this name."""
+        want = self.directory.spec(name)
+        if want is None:
+            return None
+        placed = want.partition(name) or name
+        status, changes = status_of(self.directory, name, want), self.directory.timeline.changes.get(placed)
+        state, node = self._state(name, placed)
+        unexported = state == WAITING and not any(want.kind in one.exports for one in self._members())
+        return {
+            "id": name,
+            "name": shown(name),
+            "class": want.kind,
+            "partition": is_partition(name),
+            "owner": node,
+            "assigned": status.assigned,
+            "pin": status.pin,
+            "fence": status.fence,
+            "phase": state,
+            "problem": f"no node exports {want.kind}" if unexported else status.error or status.cannot_move,
+            "since": changes[-1].at or None if changes else None,
+            "restarts": changes[-1].restarts if changes else 0,
+        }
+
+    def history(self, name: bytes) -> dict[str, Any] | None:
+        """Like `row`, with the last changes of the owner."""
+        row, want = self.row(name), self.directory.spec(name)
+        if row is None or want is None:
+            return None
+        changes = self.directory.timeline.changes.get(want.partition(name) or name, ())
+        return row | {"changes": [_described(change) for change in changes]}
+
+    def running(self, name: bytes) -> list[Any] | None:
+        """If a singleton is on this node: its phase, the serial of its process, its mailbox, and when it last saved its state."""
+        host, want = self._host, self.directory.spec(name)
+        runner = host.runners.get((want and want.partition(name)) or name)
+        if runner is None or not runner.owned:
+            return None
+        pid, phase = host.pid_of(name), runner.machine.phase
+        cell = host.kernel.find(pid) if pid is not None else None
+        begun = cell is not None and runner.instance is not None and runner.instance.begun
+        state = MOVING if phase in (Phase.LEAVING, Phase.COMMITTING) else phase.value
+        if phase in (Phase.ACQUIRING, Phase.RUNNING) and not begun:
+            state = "starting"
+        if cell is None:
+            return [state, None, None, None]
+        server = getattr(cell, "server", None)
+        saved_at = server._quorate_saved_at() if isinstance(server, Singleton) else None
+        return [state, cell.pid.serial, cell.waiting(), saved_at]
+
+    def ring(self) -> list[list[Any]]:
+        """The ring, as pairs of a node and a length, which add up to `ARCS`."""
+        able = {one.node: one.weight for one in self._members() if one.exports and not one.draining}
+        return [list(arc) for arc in Ring(able).arcs(ARCS)]
+
+    async def forecast(self, leaving: str | None) -> dict[str, Any]:
+        """Say what would move if a node were drained or, with None, if another one like the heaviest joined."""
+        members = dict(self.directory.members)
+        if leaving is not None:
+            members.pop(leaving, None)
+        elif members:
+            model = max(self._members(), key=lambda one: (len(one.exports) * (one.weight > 0), one.weight))
+            host = Pid(NEW_NODE, 1, 1)
+            members[NEW_NODE] = replace(model, node=NEW_NODE, host=host, draining=False, cordoned=False)
+        wanted = []
+        async for names in _slices(list(self.directory.wants), PLANNED_AT_ONCE):
+            wanted += [one for name in names if (one := self._controller.look(name)) is not None]
+        moves: dict[tuple[str | None, str | None], dict[str, Any]] = {}
+        async for steps in _slices(forecast(members, wanted), PLANNED_AT_ONCE):
+            for one, goal in filter(None, steps):
+                inside = self.inside(one.name)
+                if inside and (leaving is not None or goal is not None):
+                    empty = {"from": one.assigned, "to": goal, "count": 0, "names": []}
+                    move = moves.setdefault((one.assigned, goal), empty)
+                    move["count"] += len(inside)
+                    move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))
+        return {"moves": sorted(moves.values(), key=lambda move: -move["count"])}
+
+    def inside(self, placed: bytes) -> dict[bytes, None]:
+        """What is listed for something with an owner: the singletons of a partition, or else itself."""
+        if is_partition(placed) and holds_singletons(placed):
+            return self.directory.rosters.get(placed, {})
+        return {placed: None}
+
+    def _members(self) -> Iterable[Member]:
+        return self.directory.members.values()
+
+    def _all(self) -> AsyncIterator[list[tuple[bytes, bytes]]]:
+        """Slices of all names, each with the name of what is placed: its partition, or itself."""
+
+        def pairs() -> Iterator[tuple[bytes, bytes]]:
+            partitioned = self.directory.partitioned
+            for placed in list(self.directory.wants):
+                for name in list(self.inside(placed)):
+                    if not (name in partitioned and partitioned[name].removed):
+                        yield name, placed
+
+        return _slices(pairs(), AT_ONCE)
+
+    def _state(self, name: bytes, placed: bytes) -> tuple[str, str | None]:
+        directory = self.directory
+        want, own = directory.wants.get(name) or directory.partitioned.get(name), directory.owners.get(placed)
+        if want is not None and want.paused and (own is None or name != placed):
+            return PAUSED, None
+        if name in directory.failures or placed in directory.failures:
+            return FAILING, own.node if own is not None and name == placed else None
+        if own is None:
+            return WAITING, None
+        return RUNNING if directory.places.get(placed, (own.node,))[0] == own.node else MOVING, own.node
+
+
+def shown(name: bytes) -> str:
+    """An encoded name as text."""
+    term = decode_name(name)
+    return term if isinstance(term, str) else repr(term)
+
+
+def _contains(name: bytes, text: str, encoded: bytes) -> bool:
+    if name[:1] == b"s" and name.isascii():  # most names, without decoding them
+        return name.lower().find(encoded, 1) > 0
+    return text in shown(name).lower()
+
+
+def _described(change: Change) -> dict[str, Any]:
+    return {
+        "at": change.at or None,
+        "owner": change.node,
+        "fence": change.fence,
+        "reason": change.reason.format(change.before),
+    }
+
+
+async def _slices(items: Iterable[T], size: int) -> AsyncIterator[list[T]]:
+    """Yield lists of items. The loop takes a turn after each."""
+    remaining = iter(items)
+    while some := list(islice(remaining, size)):
+        yield some
+        await asyncio.sleep(0)
