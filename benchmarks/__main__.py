@@ -11,6 +11,7 @@ from rich.console import Console
 from . import (
     actors,
     cluster,
+    dashboard,
     failover,
     hashing,
     linear,
@@ -37,6 +38,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "simulation": simulation.run_all,
     "linear": linear.run,
     "members": members.run,
+    "dashboard": dashboard.run,
     "hashing": hashing.run,
     "scrape": scrape.run,
 }

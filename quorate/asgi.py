@@ -12,10 +12,11 @@ for example Django's, which has no lifespan. `WithHealth` adds `/livez` and `/re
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypedDict
 
+from .core import ConfigError
 from .node import Node
 
 Message = MutableMapping[str, Any]
@@ -164,3 +165,35 @@ async def _lifespan_of(app: Application, scope: Message) -> AsyncIterator[None]:
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
+
+
+def dashboard(
+    node: Node | None = None,
+    *,
+    user: Callable[[Any], str | Awaitable[str | None] | None] | None = None,
+    hosts: Collection[str] = (),
+    actions: bool = False,
+    hide_names: bool = False,
+    label: str = "",
+) -> Application:
+    """Return the operator's page as an ASGI application to mount. Needs `pip install 'quorate[ui]'`.
+
+        app.mount("/quorate", quorate.asgi.dashboard(user=logged_in_admin, hosts=["admin.example.com"]))
+
+    * `node`: the node whose cluster is shown. The default is that of `lifespan` or `WithNode`.
+    * `user`: gets Starlette's `Request`, and returns who is logged in, or None to refuse it. Without it, everybody who can reach
+      the page sees it. The dependencies of a FastAPI application do not apply to what is mounted in it.
+    * `hosts`: the names under which the page is opened, besides `localhost`.
+    * `actions`: allow moves, drains and the like. Each is logged with the user and the reason, so this needs `user`.
+    * `hide_names`: show aliases instead of the names of singletons and processes.
+    * `label`: shown at the top, such as "production".
+
+    Raises `ConfigError`.
+    """
+    try:
+        from .dashboard.web import mounted
+    except ImportError as error:
+        raise ConfigError(f"the page needs more packages: pip install 'quorate[ui]' ({error})") from error
+    if actions and user is None:
+        raise ConfigError("actions=True needs user=, a function that returns who is logged in")
+    return mounted(node, user=user, hosts=hosts, actions=actions, hide_names=hide_names, label=label)

@@ -32,6 +32,7 @@ from quorate.consensus import (
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.core import (
+    AdminClient,
     Application,
     ApplicationFailed,
     ConfigError,
@@ -303,6 +304,10 @@ class Node(ProcessNode):
         """The traffic on each link, by the name of its peer."""
         return self._part(self._layer).stats()
 
+    def admin_client(self, address: str) -> AdminClient:
+        """A client with this node's credentials, which asks the node at `address` as the command line does."""
+        return AdminClient(self.runtime, address, self._cookie, tls=self._tls)
+
     def hybrid_time(self) -> int:
         """A timestamp that is higher than all earlier ones of this node, and of nodes whose messages it has received since.
 
@@ -516,6 +521,7 @@ class Node(ProcessNode):
             states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )
+        self._operations.open()
         await self._singletons.start()
         if self._setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
             for contact in self._setup.contacts:

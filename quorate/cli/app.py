@@ -12,6 +12,7 @@ from quorate.loop import run_command
 from . import connect, output
 from .backup import backup, recover, restore, store_app
 from .certs import certs_app
+from .dashboard import top, ui
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
@@ -31,6 +32,8 @@ app.add_typer(jepsen_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
 for command in (
+    ui,
+    top,
     backup,
     restore,
     recover,

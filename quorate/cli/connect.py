@@ -30,21 +30,21 @@ def ask(
     `node` defaults to the environment variable `QUORATE_NODE`, then to 127.0.0.1:9100. Raises `ConfigError`,
     `LinkError`, `CallTimeout`, `RemoteError`.
     """
-    return run_command(_ask(_node(node), op, args, credentials, timeout_s))
+    return run_command(_ask(chosen_node(node), op, args, credentials, timeout_s))
 
 
 def ask_for_all(
     node: str | None, op: str, prefix: str, *, credentials: Credentials = DEFAULTS
 ) -> list[dict[str, Any]]:
     """Return all "names" or "singletons" that begin with `prefix`. They are requested in pages. Raises the errors of `ask`."""
-    return run_command(_ask_for_all(_node(node), op, prefix, credentials))
+    return run_command(_ask_for_all(chosen_node(node), op, prefix, credentials))
 
 
 def ask_for_process(
     node: str | None, which: str, *, state: bool, credentials: Credentials = DEFAULTS
 ) -> dict[str, Any]:
     """Return what a process is doing, from the node where it runs. Raises the errors of `ask` and `CommandFailed`."""
-    return run_command(_ask_for_process(_node(node), which, state, credentials))
+    return run_command(_ask_for_process(chosen_node(node), which, state, credentials))
 
 
 def ask_the_leader(
@@ -66,7 +66,7 @@ def ask_the_leader(
         until = clock.monotonic() + join_s
         while True:
             try:
-                return await _ask_the_leader(_node(node), op, args, credentials, timeout_s)
+                return await _ask_the_leader(chosen_node(node), op, args, credentials, timeout_s)
             except RemoteError as error:
                 if error.type_name != "NotJoined" or clock.monotonic() >= until:
                     raise
@@ -89,7 +89,7 @@ async def _ask_the_leader(
 
 def backup_parts(node: str | None, *, credentials: Credentials = DEFAULTS) -> list[bytes]:
     """Return a backup of the store. Raises the errors of `ask`."""
-    return run_command(_backup_parts(_node(node), credentials))
+    return run_command(_backup_parts(chosen_node(node), credentials))
 
 
 async def _backup_parts(node: str, credentials: Credentials) -> list[bytes]:
@@ -137,7 +137,8 @@ def _another_version(node: str) -> ConfigError:
     return ConfigError(f"{node} runs another version than this command: use the command of that version")
 
 
-def _node(node: str | None) -> str:
+def chosen_node(node: str | None) -> str:
+    """The node of `--node`, or else the default."""
     return node or os.environ.get(NODE_VARIABLE) or DEFAULT_NODE
 
 

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from quorate.core import Clock, Process, RealClock, RealDisk, RealEntropy, RealNetwork, Runtime
+from quorate.core.runtime.real import resident_bytes
 from quorate.jepsen_like.live.forward import Forward
 from quorate.jepsen_like.live.network import FaultyNetwork
 from quorate.loop import run_command
@@ -45,7 +46,7 @@ async def main() -> int:
                 cookie=who["cookie"],
                 exports=[Counter, Reading],
                 links=LINKS,
-                runtime=Runtime(network=network, clock=clock, entropy=RealEntropy(), disk=disk),
+                runtime=Runtime(network, clock, RealEntropy(), disk, resident_bytes=resident_bytes),
                 **store,
             )
             async with node:

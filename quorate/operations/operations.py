@@ -5,37 +5,30 @@ from dataclasses import asdict
 from typing import Any, Protocol
 
 from quorate.cluster_store import REPLICATED, replicas_of
-from quorate.consensus import NoQuorum, RaftStore, Store
+from quorate.consensus import NoQuorum, RaftStore
 from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
 from quorate.members import Member
 from quorate.outage import MAJORITY_LOST
-from quorate.registry import DrainReport, Registry, Singletons, Where, names_page
+from quorate.registry import DrainReport, Registry, Where, names_page
 
 from . import inspection
+from .reports import Reporting, Reports
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 PART_BYTES = 1 << 20  # of a backup, in one message
 KEPT_S = 60.0  # after the last request for a part
 
 
-class Parts(Protocol):
+class Parts(Reporting, Protocol):
     """What a `Node` has beside its processes."""
-
-    @property
-    def store(self) -> Store: ...
 
     @property
     def registry(self) -> Registry: ...
 
-    @property
-    def singletons(self) -> Singletons: ...
-
     def members(self) -> list[Member]: ...
 
     def status(self, *, limit: int | None = None) -> dict[str, Any]: ...
-
-    def health(self) -> Any: ...
 
     async def drain(self, deadline_s: float = ...) -> DrainReport: ...
 
@@ -48,6 +41,7 @@ class Operations:
         self._parts = parts
         self._why_not_ready = why_not_ready
         self._backups = Backups(node.runtime.clock, self._take_backup)
+        self._reports: Reports | None = None
         node.admin.add("backup", self._backups.part)
         node.admin.add("status", self._status)
         node.admin.add("names", self._names)
@@ -65,8 +59,14 @@ class Operations:
         node.admin.add("processes", self._processes)
         node.admin.add("process", self._process)
 
+    def open(self) -> None:
+        """The node has all its parts now."""
+        self._reports = Reports(self._node, self._parts)
+
     def close(self) -> None:
         self._backups.drop()
+        if self._reports is not None:
+            self._reports.close()
 
     async def _status(self, _: Any) -> object:
         return self._parts.status(limit=SHOWN_SINGLETONS)

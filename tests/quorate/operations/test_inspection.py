@@ -7,15 +7,14 @@ from typing import Any
 
 import pytest
 
-from quorate import inspection
 from quorate.cli import main
 from quorate.cli.failures import DONE, FAILED
 from quorate.cli.output import print_facts
 from quorate.core import GenServer, NoProcess, Process, ProcessNode, Request, ServerStatus
+from quorate.operations import inspection
 from tests.core.conftest import Play
 from tests.core.nodes import World
-
-from .node_in_thread import COOKIE, answering
+from tests.quorate.node_in_thread import COOKIE, answering
 
 
 class Till(GenServer):

@@ -1,0 +1,436 @@
+"""Builds the document of a view from the answers of the nodes. `docs/dashboard.md` describes its fields.
+
+All nodes are asked about themselves. The cluster as a whole is described by the best informed one, so the page survives the
+loss of the node that it was started with.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from quorate.core import ConfigError, QuorateError, RemoteError
+from quorate.registry.survey import NEW_NODE
+
+from .cluster import CRITICAL, OK, WARNING, Cluster, Pulse, best_informed, counted
+from .names import Names
+from .peers import FRESH_S, Peer, Peers
+from .query import Query
+
+ASKED_LIMIT = 25  # nodes that every view asks, the voters first
+OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view of the nodes
+RUNNING_S = 0.9  # between questions about mailboxes and checkpoints
+ACTION_S = 45.0
+
+Document = dict[str, Any]
+
+
+class Overview:
+    """The views of the cluster that the nodes at `addresses` belong to."""
+
+    def __init__(self, peers: Peers, addresses: Sequence[str], names: Names | None = None) -> None:
+        self.clock = peers.clock
+        self._peers = peers
+        self._names = names or Names()
+        self._seeds = dict.fromkeys(addresses, "")  # with the name of the node that answered there last
+        self._known: list[str] = []
+        self._voters: Sequence[str] = ()
+        self._facts: Mapping[str, Any] | None = None
+        self._commits: tuple[Pulse | None, float | None] = (
+            None,
+            None,
+        )  # the last sample, and the rate until then
+        self.error: QuorateError | None = None
+        """Why no node has answered the last `read`, if none has."""
+
+    async def read(self, query: Query) -> Document:
+        """Return the document of a view. If no node answers, its `status` says so, and it has no `data`."""
+        cluster = await self._cluster(query)
+        head = {"view": query.view, "at": round(self.clock.wall(), 2)}
+        if cluster is None:
+            text = f"No node answers: {self.error or 'the request is under way'}"
+            return head | {
+                "status": {"level": CRITICAL, "text": text},
+                "source": None,
+                "nodes": {},
+                "data": None,
+            }
+        return head | {
+            "status": cluster.status(query.utc_offset_s),
+            "source": cluster.source["node"],
+            "nodes": cluster.short_names,
+            "data": await getattr(self, f"_view_{query.view}")(cluster, query),
+        }
+
+    async def act(
+        self, action: str, *, id: str, node: str, to: str, confirmed: str, who: str, why: str
+    ) -> str:
+        """Have a node log an action and carry it out. Returns what was done.
+
+        `confirmed` must repeat the name of its object. Raises `ConfigError` if nothing was asked, else the errors of `AdminClient`.
+        """
+        cluster = await self._cluster(Query())
+        if cluster is None:
+            raise ConfigError("no node answers, so nothing was done")
+        target: bytes | str | None = None
+        if action in ("move", "unpin", "pause", "resume"):
+            node, target = cluster.source["node"], self._names.encoded(id)
+            row = await self._peer(node).request("singleton", target) if target else None
+            if row is None:
+                raise ConfigError("that singleton does not exist any more, so nothing was done")
+            name = self._names.shown(row["name"])
+        elif node not in cluster.nodes:
+            raise ConfigError(f"there is no node {node!r:.200}, so nothing was done")
+        elif action == "kill":
+            target, name = id, id.rpartition(".")[2].rstrip(">")
+        else:
+            name = cluster.short(node)
+        if confirmed != name:
+            raise ConfigError(f"type {name} to confirm; nothing was done")
+        if not why.strip():
+            raise ConfigError("give a reason for the log; nothing was done")
+        if (action == "move") != bool(to):
+            raise ConfigError("a move needs a node to move to, and only a move; nothing was done")
+        async with self._peers.create(self._address(node)) as client:
+            try:
+                args = [action, target, to or None, who, why]
+                result: Any = await client.request("page.act", args, timeout_s=ACTION_S)
+            except RemoteError as error:
+                raise RemoteError(error.type_name, self._names.text(error.text)) from None
+        if action != "drain":
+            return f"{action} {name}: done"
+        return f"{name} has handed over {counted(result['handed_over'], 'singleton')}; {len(result['left'])} could not move"
+
+    async def aclose(self) -> None:
+        await self._peers.close()
+
+    # The nodes
+
+    def _address(self, node: str) -> str:
+        return next((seed for seed, name in self._seeds.items() if name == node), node)
+
+    def _peer(self, node: str) -> Peer:
+        return self._peers[self._address(node)]
+
+    async def _cluster(self, query: Query) -> Cluster | None:
+        pulses: dict[str, Pulse] = {}
+        problems: dict[str, str] = {}
+        errors: list[QuorateError] = []
+        asked: set[str] = set()
+
+        async def ask(address: str) -> None:
+            node = self._seeds.get(address, address)
+            often = (
+                query.view == "nodes" or node in self._voters or address in self._seeds or not self._voters
+            )
+            answer = await self._peers[address].ask("pulse", fresh_s=FRESH_S if often else OTHERS_S)
+            if answer.current:
+                pulses[answer.value["node"]] = answer.value
+                if address in self._seeds:
+                    self._seeds[address] = answer.value["node"]
+            else:
+                problems[node or address] = str(answer.error or "it has not answered in time")
+                errors.extend(filter(None, [answer.error]))
+
+        async def ask_all(nodes: Sequence[str]) -> None:
+            addresses = [one for one in dict.fromkeys(map(self._address, nodes)) if one not in asked]
+            asked.update(addresses)
+            await asyncio.gather(*map(ask, addresses))
+
+        await ask_all([*self._seeds, *self._known])
+        self.error = errors[0] if errors and not pulses else None
+        if not pulses:
+            return None
+        source = best_informed(pulses.values())
+        facts = await self._peer(source["node"]).ask("cluster", version=source["version"])
+        self._facts = facts.value or self._facts
+        if self._facts is None:
+            self.error = facts.error
+            return None
+        cluster = Cluster(source, self._facts, pulses, problems, self.clock.wall())
+        running = [node for node in cluster.nodes if node in cluster.voters or node in self._facts["members"]]
+        self._known, self._voters = running[:ASKED_LIMIT], cluster.voters
+        await ask_all([*self._known, *(node for node in _shown_nodes(cluster, query) if node in running)])
+        for node in pulses:
+            problems.pop(node, None)  # it answers at another address
+        return Cluster(source, self._facts, pulses, problems, cluster.now)
+
+    async def _of_source(self, cluster: Cluster, op: str, *args: object, rest_s: float = 0.0) -> Any:
+        source = cluster.source
+        return (
+            await self._peer(source["node"]).ask(op, *args, version=source["version"], rest_s=rest_s)
+        ).value
+
+    # The views
+
+    async def _view_now(self, cluster: Cluster, query: Query) -> Document:
+        events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
+        nodes = [_node_summary(cluster, node) for node in cluster.nodes[:ASKED_LIMIT]]
+        return {"census": cluster.facts["census"], "nodes": nodes, "events": events}
+
+    async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
+        args = query.filter, query.order, query.offset, query.limit, not self._names.hidden
+        page = await self._of_source(cluster, "singletons", *args)
+        if page is None:
+            return None
+        rows = [self._singleton(row) for row in page["rows"]]
+        encoded = self._names.encoded(query.open)
+        opened = await self._of_source(cluster, "singleton", encoded) if encoded else None
+        detail = None if opened is None else self._singleton(opened)
+        by_owner: dict[str, list[tuple[bytes, Document]]] = {}
+        for found, row in zip([*page["rows"], opened], [*rows, detail], strict=True):
+            if found and row and row["owner"] is not None:
+                by_owner.setdefault(row["owner"], []).append((found["id"], row))
+        await asyncio.gather(*(self._add_running(cluster, owner, some) for owner, some in by_owner.items()))
+        if detail is not None:
+            detail["changes"] = [
+                one | {"reason": _shortened(cluster, one["reason"])} for one in detail["changes"]
+            ]
+        return {"total": page["total"], "offset": query.offset, "rows": rows, "open": detail}
+
+    def _singleton(self, row: Mapping[str, Any]) -> Document:
+        names = self._names
+        return {
+            **row,
+            "id": names.id_of(row["id"]),
+            "name": names.shown(row["name"]),
+            "problem": names.text(row["problem"]),
+            "process": None,
+            "mailbox": None,
+            "checkpoint_age_s": None,
+        }
+
+    async def _add_running(self, cluster: Cluster, owner: str, rows: list[tuple[bytes, Document]]) -> None:
+        """Add what only the owner knows. If it does not answer, the phase is not known."""
+        answer = None
+        if cluster.works(owner):
+            answer = await self._peer(owner).ask("running", [name for name, _ in rows], fresh_s=RUNNING_S)
+        if answer is None or answer.value is None or answer.error is not None:
+            for _, row in rows:
+                row["phase"] = "unknown"
+            return
+        for (_, row), running in zip(rows, answer.value["rows"], strict=True):
+            if running is not None:
+                phase, row["process"], row["mailbox"], saved_at = running
+                row["phase"] = phase if row["phase"] == "running" else row["phase"]
+                row["checkpoint_age_s"] = None if saved_at is None else int(answer.value["clock"] - saved_at)
+
+    async def _view_nodes(self, cluster: Cluster, query: Query) -> Document:
+        shown = _shown_nodes(cluster, query)
+        rows = [_node_summary(cluster, node) | _node_figures(cluster, node) for node in shown]
+        hears = {
+            node: {peer: pulse["hears"].get(peer, "no link") for peer in shown if peer != node}
+            if pulse
+            else None
+            for node in shown
+            for pulse in [cluster.pulses.get(node)]
+        }
+        return {"total": len(cluster.nodes), "offset": query.offset, "rows": rows, "hears": hears}
+
+    async def _view_processes(self, cluster: Cluster, query: Query) -> Document:
+        node = _chosen(cluster, query) or cluster.source["node"]
+        found: Document = {
+            "node": node,
+            "problem": cluster.problems.get(node),
+            "total": 0,
+            "rows": [],
+            "open": None,
+        }
+        if node not in cluster.pulses:
+            return found | {"problem": found["problem"] or "it is not running"}
+        peer = self._peer(node)
+        ranked = await peer.ask("rank", query.order, rest_s=30.0 if query.order == "memory" else 2.0)
+        top = await peer.ask("processes", ranked.value or [], rest_s=2.0)
+        if top.value is not None:
+            field = {"mailbox": "mailbox", "time": "loop_share", "memory": "memory_bytes"}[query.order]
+            rows = sorted(top.value["rows"], key=lambda row: -(row[field] or 0))[: query.limit]
+            found |= {"total": top.value["total"], "rows": [self._named(row) for row in rows]}
+        if (
+            query.open.isdecimal()
+            and len(query.open) < 19
+            and (one := (await peer.ask("process", int(query.open))).value)
+        ):
+            relatives = {
+                key: [self._named(row) for row in one[key]] for key in ("links", "supervisors", "children")
+            }
+            secrets = {"handling": None, "state": None} if self._names.hidden else {}
+            found["open"] = self._named(one) | relatives | secrets
+        return found
+
+    async def _view_ring(self, cluster: Cluster, query: Query) -> Document:
+        members, owned = cluster.facts["members"], cluster.facts["census"]["nodes"]
+        weights = {node: 0 if one["draining"] else one["weight"] for node, one in members.items()}
+        weight, count = sum(weights.values()) or 1, sum(owned.values()) or 1
+        rows = [
+            {
+                "node": node,
+                "weight": members[node]["weight"],
+                "owned": owned.get(node, 0),
+                "share": owned.get(node, 0) / count,
+                "fair_share": weights[node] / weight,
+            }
+            for node in cluster.nodes
+            if node in members and (members[node]["weight"] or node in owned)
+        ]
+        leaving = _chosen(cluster, query)
+        return {
+            "arcs": await self._of_source(cluster, "ring", rest_s=5.0) or [],
+            "rows": rows,
+            "leaving": leaving,
+            "joining": None if leaving else NEW_NODE,
+            "moves": await self._moves(cluster, leaving),
+        }
+
+    async def _moves(self, cluster: Cluster, leaving: str | None) -> list[Document] | None:
+        forecast = await self._of_source(cluster, "forecast", leaving, rest_s=5.0)
+        return forecast and [move | {"names": self._shown(move["names"])} for move in forecast["moves"]]
+
+    async def _view_store(self, cluster: Cluster, query: Query) -> Document:
+        source = cluster.source
+        head = cluster.pulses.get(source["leader"], source)
+        replicas = [
+            node for node in cluster.nodes[:ASKED_LIMIT] if node in cluster.voters or _has_log(cluster, node)
+        ]
+        return {
+            "engine": source["engine"],
+            "leader": source["leader"],
+            "term": source["term"],
+            "revision": head["revision"],
+            "keys": head["keys"],
+            "commits_per_s": self._commit_rate(head),
+            "rows": [_node_summary(cluster, node) | _node_figures(cluster, node) for node in replicas],
+        }
+
+    def _commit_rate(self, pulse: Pulse) -> float | None:
+        last, rate = self._commits
+        if last is None or last["version"][0] != pulse["version"][0] or last["node"] != pulse["node"]:
+            rate = None
+        elif (elapsed_s := pulse["clock"] - last["clock"]) > 0:
+            commits = pulse["vitals"]["commit_index"] - last["vitals"]["commit_index"]
+            rate = round(commits / elapsed_s, 1) if elapsed_s < 10 else None
+        self._commits = pulse, rate
+        return rate
+
+    async def _view_drain(self, cluster: Cluster, query: Query) -> Document:
+        node = _chosen(cluster, query) or cluster.nodes[0]
+        moves = await self._moves(cluster, node)
+        moves = moves and [move for move in moves if move["from"] == node]
+        checks = _drain_checks(cluster, node, moves)
+        level = next(
+            (one for one in (CRITICAL, WARNING) if any(check["level"] == one for check in checks)), OK
+        )
+        verdict = {
+            OK: "It is safe to drain",
+            WARNING: "Look twice before you drain",
+            CRITICAL: "Do not drain",
+        }[level]
+        return {
+            "node": node,
+            "level": level,
+            "verdict": f"{verdict} {cluster.short(node)}",
+            "checks": checks,
+            "moves": moves,
+        }
+
+    def _shown(self, names: Sequence[str]) -> list[Any]:
+        return [self._names.shown(name) for name in names]
+
+    def _named(self, row: Mapping[str, Any]) -> Document:
+        return {**row, "name": self._names.shown(row["name"])}
+
+
+def _chosen(cluster: Cluster, query: Query) -> str | None:
+    """The node of the query, which may be given by its short name."""
+    return next((node for node, short in cluster.short_names.items() if query.node in (node, short)), None)
+
+
+def _shown_nodes(cluster: Cluster, query: Query) -> list[str]:
+    if query.view == "nodes":
+        return cluster.nodes[query.offset : query.offset + min(query.limit, ASKED_LIMIT)]
+    return list(filter(None, [_chosen(cluster, query)]))
+
+
+def _shortened(cluster: Cluster, text: str) -> str:
+    return " ".join(cluster.short(word) for word in text.split(" "))
+
+
+def _has_log(cluster: Cluster, node: str) -> bool:
+    return node in cluster.pulses and cluster.pulses[node]["vitals"]["log_bytes"] is not None
+
+
+def _node_summary(cluster: Cluster, node: str) -> Document:
+    pulse = cluster.pulses.get(node)
+    return {
+        "node": node,
+        "state": cluster.state(node),
+        "role": "leader"
+        if node == cluster.source["leader"]
+        else "voter"
+        if node in cluster.voters
+        else "no vote",
+        "owned": cluster.facts["census"]["nodes"].get(node, 0),
+        "problem": cluster.problems.get(node) or (pulse and pulse["why"]) or None,
+    }
+
+
+def _node_figures(cluster: Cluster, node: str) -> Document:
+    member, pulse = cluster.facts["members"].get(node, {}), cluster.pulses.get(node, {})
+    vitals, source = pulse.get("vitals", {}), cluster.source
+    committed = max(one["vitals"]["commit_index"] for one in cluster.pulses.values())
+    skew_s = 0.0 if node == source["node"] else source["skews"].get(node)
+    if skew_s is None and source["node"] in pulse.get("skews", ()):
+        skew_s = -pulse["skews"][source["node"]]
+    copied = ("loop_delay_s", "fsync_p99_s", "session_left_s", "memory_bytes", "log_bytes", "snapshot_bytes")
+    return {field: vitals.get(field) for field in (*copied, "snapshot_index", "free_disk_bytes")} | {
+        "version": member.get("version") or None,
+        "zone": member.get("zone") or None,
+        "processes": pulse.get("processes"),
+        "behind": committed - vitals["applied_index"] if vitals else None,
+        "skew_s": skew_s,
+    }
+
+
+def _drain_checks(cluster: Cluster, node: str, moves: list[Document] | None) -> list[dict[str, str]]:
+    """What an operator should know before a node stops."""
+    name, voters = cluster.short(node), cluster.voters
+    checks: list[tuple[str, str]] = []
+    if not cluster.source["session"]:
+        checks.append((CRITICAL, "No node that answers has a quorum, so nothing can be handed over."))
+    if not cluster.works(node):
+        checks.append(
+            (WARNING, f"{name} is {cluster.state(node)}, so it may not be able to hand anything over.")
+        )
+    left, needed = (
+        sum(cluster.works(one) and cluster.state(one) != "draining" for one in voters if one != node),
+        len(voters) // 2 + 1,
+    )
+    remain = f"{left} of {counted(len(voters), 'voter')} would remain, and {needed} {'is' if needed == 1 else 'are'} needed"
+    if node not in voters:
+        checks.append((OK, f"{name} has no vote, so the majority does not depend on it."))
+    elif left < needed:
+        checks.append((CRITICAL, f"No majority: {remain}. All singletons would stop when {name} does."))
+    else:
+        checks.append(
+            (OK, f"A majority remains: {remain}." + " No further voter may fail." * (left == needed))
+        )
+    if node == cluster.source["leader"] and left:
+        checks.append((OK, f"{name} leads, and would pass that on first."))
+    if moves is None:
+        checks.append((WARNING, "The moves are still being worked out."))
+        return [{"level": level, "text": text} for level, text in checks]
+    moved = sum(move["count"] for move in moves if move["to"])
+    if stranded := sum(move["count"] for move in moves if not move["to"]):
+        checks.append(
+            (CRITICAL, f"{counted(stranded, 'singleton')} would stop, because no other node can take over.")
+        )
+    if doubtful := [move["to"] for move in moves if move["to"] and not cluster.works(move["to"])]:
+        checks.append((WARNING, f"Some would go to a suspect node: {cluster.listed(doubtful)}."))
+    if moved or not stranded:
+        checks.append(
+            (
+                OK,
+                f"{counted(moved, 'singleton')} would move to other nodes."
+                if moved
+                else f"{name} owns nothing.",
+            )
+        )
+    return [{"level": level, "text": text} for level, text in checks]

@@ -1,0 +1,68 @@
+"""What an operator wants to see."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Self
+
+from quorate.core import ConfigError
+
+VIEWS = {
+    "now": "Now",
+    "singletons": "Singletons",
+    "nodes": "Nodes",
+    "processes": "Processes",
+    "ring": "Ring",
+    "store": "Store",
+    "drain": "Before you drain",
+}
+ORDERS = {"singletons": ("changed", "name", "state"), "processes": ("mailbox", "time", "memory")}
+TEXT_LIMIT = 4096  # characters of a parameter
+DAY_S = 24 * 3600
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """One view, and its settings.
+
+    `filter`, `order`, `offset` and `limit` choose the rows. `open` is the id of a row whose details are wanted. `node` is the node
+    whose processes are listed, or that would leave. Times in sentences are `utc_offset_s` ahead of UTC.
+    """
+
+    view: str = "now"
+    filter: str = ""
+    order: str = ""
+    offset: int = 0
+    limit: int = 25
+    open: str = ""
+    node: str = ""
+    utc_offset_s: int = 0
+
+    @classmethod
+    def parse(cls, given: Mapping[str, str]) -> Self:
+        """Read the parameters of a URL. Raises `ConfigError`."""
+        texts = {
+            name: given[name][:TEXT_LIMIT]
+            for name in ("view", "filter", "order", "open", "node")
+            if name in given
+        }
+        try:
+            numbers = {
+                name: int(given[name]) for name in ("offset", "limit", "utc_offset_s") if name in given
+            }
+        except ValueError:
+            raise ConfigError("offset, limit and utc_offset_s must be whole numbers") from None
+        return cls(**texts, **numbers).checked()  # type: ignore[arg-type]  # each has the type of its field
+
+    def checked(self) -> Self:
+        """Return the query with the default order filled in. Raises `ConfigError`."""
+        if self.view not in VIEWS:
+            raise ConfigError(f"there is no view {self.view!r:.100}; use {', '.join(VIEWS)}")
+        orders = ORDERS.get(self.view, ("",))
+        if self.order and self.order not in orders:
+            use = f"; use {', '.join(orders)}" if self.view in ORDERS else ""
+            raise ConfigError(f"the view {self.view} cannot be ordered by {self.order!r:.100}{use}")
+        if not (0 <= self.offset < 2**31 and 1 <= self.limit <= 200 and abs(self.utc_offset_s) < DAY_S):
+            raise ConfigError(
+                "offset must be 0 or more, limit from 1 to 200, and utc_offset_s less than a day"
+            )
+        return replace(self, order=self.order or orders[0])

@@ -1,0 +1,339 @@
+// The seven views. Each turns the `data` of its document into elements, and answers one question.
+
+import { chart } from "./charts.js";
+import { h } from "./dom.js";
+import { age, bytes, counted, number, percent, seconds, time } from "./format.js";
+import {
+  action, badge, card, colourOf, facts, figure, href, levelOf, link, nodeChoice, nodeName, note, orders, pager, panel, short, table,
+} from "./parts.js";
+
+export const ROWS = 25;
+
+export const VIEWS = {
+  now: { title: "Now", question: "Is it broken, and since when?", draw: now },
+  singletons: { title: "Singletons", question: "Where is it, who had it, and why did it move?", draw: singletons },
+  nodes: { title: "Nodes", question: "Which one is sick?", draw: nodes },
+  processes: { title: "Processes", question: "What is stuck?", draw: processes },
+  ring: { title: "Ring", question: "Is the load even, and what would move?", draw: ring },
+  store: { title: "Store", question: "Is there a quorum, and room on the disks?", draw: store },
+  drain: { title: "Before you drain", question: "What would happen without this node?", draw: drain },
+};
+
+const heading = (page, ...tools) => h("div.heading", h("h1", VIEWS[page.place.view].question), h("div.tools", tools));
+const over = (value, limit, text) => h(value != null && Math.abs(value) >= limit ? "span.alarm" : "span", text);
+
+function now(page, { census, nodes, events }) {
+  const count = (state, label, level) =>
+    h("a", { href: href({ view: "singletons", filter: state }) }, figure(label, number(census.states[state]), census.states[state] ? level : "zero"));
+  const event = (one) =>
+    h(
+      `li.${levelOf(one.kind)}`,
+      h("time", time(one.at, page.doc.at)),
+      h(
+        "div",
+        h("strong", one.text),
+        h("span.dim", ` — ${one.reason}`),
+        one.names.length > 0 && h("div.names", one.names.join(", "), one.count > one.names.length && ", …"),
+      ),
+    );
+  const node = (row) =>
+    h(
+      "li",
+      h("div.line", nodeName(page, row.node), h("span.dim", row.role), h("span.end", `${number(row.owned)} owned`), badge(row.state)),
+      row.problem && h("div.problem", row.problem),
+    );
+  return [
+    heading(page),
+    h(
+      "div.figures",
+      count("running", "running", ""),
+      count("moving", "moving", "warning"),
+      count("waiting", "without an owner", "warning"),
+      count("failing", "failing", "critical"),
+      count("paused", "paused", ""),
+    ),
+    h(
+      "div.split",
+      card("Events", events.length ? h("ol.events", events.map(event)) : note("Nothing has happened since this history began.")),
+      card("Nodes", h("ul.nodes", nodes.map(node))),
+    ),
+  ];
+}
+
+function singletons(page, data) {
+  const since = (row) => (row.since == null ? h("span.dim", "earlier") : time(row.since, page.doc.at));
+  const columns = [
+    ["Name", (row) => [row.name, row.partition && h("span.dim", " entities")], "name"],
+    ["Owner", (row) => nodeName(page, row.owner)],
+    ["Fence", (row) => row.fence || "–", "num.wide"],
+    ["Phase", (row) => h("span", { title: row.problem }, badge(row.phase))],
+    ["Since", since, "num.wide"],
+    ["Restarts", (row) => number(row.restarts), "num.wide"],
+    ["Mailbox", (row) => over(row.mailbox, 100, number(row.mailbox)), "num.wide"],
+    ["Checkpoint age", (row) => age(row.checkpoint_age_s), "num.wide"],
+  ];
+  const { filter = "", open } = page.place;
+  const list = table(columns, data.rows, {
+    opens: (row) => href({ ...page.place, open: row.id }),
+    selected: (row) => row.id === open,
+    empty: filter ? "No singleton matches the filter." : "There are no singletons here.",
+  });
+  const search = h("input", { type: "search", name: "filter", value: filter, placeholder: "Name, node or state", "aria-label": "Filter" });
+  return [
+    heading(page, search, orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
+    h(
+      open ? "div.split.open" : "div",
+      card(null, list, pager(page, data, ROWS)),
+      open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
+    ),
+  ];
+}
+
+function singleton(page, one) {
+  const target = { id: one.id, confirm: one.name };
+  const change = (each) =>
+    h(
+      `li.${each.owner ? "plain" : "warning"}`,
+      h("time", each.at == null ? "earlier" : time(each.at, page.doc.at)),
+      h("div", nodeName(page, each.owner), each.owner && h("span.dim", ` fence ${each.fence}`), h("div.dim", each.reason)),
+    );
+  const process = one.process != null && h("a", { href: href({ view: "processes", node: one.owner, open: one.process }) }, "Show the process");
+  return panel(
+    page,
+    one.name,
+    one.problem && h("p.problem", one.problem),
+    facts([
+      ["Class", one.class],
+      ["Phase", badge(one.phase)],
+      ["Owner", [nodeName(page, one.owner), " ", process]],
+      one.assigned !== one.owner && ["Assigned to", nodeName(page, one.assigned)],
+      one.pin && ["Pinned to", nodeName(page, one.pin)],
+      ["Restarts", number(one.restarts)],
+      ["Mailbox", number(one.mailbox)],
+      ["Checkpoint", one.checkpoint_age_s == null ? "none by this owner" : `${age(one.checkpoint_age_s)} ago`],
+    ]),
+    h(
+      "div.actions",
+      action(page, "Move", { action: "move", ...target, nodes: page.doc.nodes, warning: "It moves with its state, and stays pinned to that node." }),
+      one.pin && action(page, "Unpin", { action: "unpin", ...target, warning: "The cluster chooses its node again." }),
+      !one.partition &&
+        (one.phase === "paused"
+          ? action(page, "Resume", { action: "resume", ...target, warning: "It starts again from its saved state." })
+          : action(page, "Pause", { action: "pause", ...target, warning: "It stops until it is resumed. Its state is kept, and messages wait." })),
+    ),
+    h("h3", "Owners over time"),
+    owners(page, one.changes),
+    h("ol.events", one.changes.toReversed().map(change)),
+  );
+}
+
+/** A bar for each ownership, in the lane of its node. */
+function owners(page, changes) {
+  const end = page.doc.at;
+  const first = changes.find((each) => each.at != null)?.at ?? end - 60;
+  const start = changes[0]?.at == null ? first - Math.max(end - first, 1) / 8 : first;
+  const place = (at) => (100 * ((at ?? start) - start)) / Math.max(end - start, 0.001);
+  const bar = (each, index) => {
+    const [from, to] = [place(each.at), index + 1 < changes.length ? place(changes[index + 1].at) : 100];
+    const colour = each.owner ? colourOf(page, each.owner) : "--warning";
+    return h("i", { style: `left: ${from}%; width: ${to - from}%; background: var(${colour})`, title: each.reason });
+  };
+  const lane = (node) => [nodeName(page, node), h("div.lane", changes.map((each, index) => each.owner === node && bar(each, index)))];
+  const scale = h("div.scale", h("span", time(start, end)), h("span", "now"));
+  return changes.length > 0 && h("div.lanes", [...new Set(changes.map((each) => each.owner))].map(lane), h("span"), scale);
+}
+
+function nodes(page, data) {
+  const cordon = (row) => {
+    const [text, warning] = row.state === "cordoned" ? ["Uncordon", "It gets singletons again."] : ["Cordon", "It keeps its singletons, and gets no others."];
+    return row.state !== "lost" && action(page, text, { action: text.toLowerCase(), node: row.node, confirm: short(page, row.node), warning });
+  };
+  const columns = [
+    ["Node", (row) => nodeName(page, row.node)],
+    ["State", (row) => badge(row.state)],
+    ["Role", (row) => row.role],
+    ["Version", (row) => row.version ?? "–", "wide"],
+    ["Owned", (row) => number(row.owned), "num"],
+    ["Loop delay", (row) => over(row.loop_delay_s, 0.1, seconds(row.loop_delay_s)), "num"],
+    ["Fsync p99", (row) => over(row.fsync_p99_s, 0.1, seconds(row.fsync_p99_s)), "num"],
+    ["Behind", (row) => over(row.behind, 1000, number(row.behind)), "num"],
+    ["Clock skew", (row) => over(row.skew_s, 1, seconds(row.skew_s)), "num"],
+    ["Session left", (row) => h(row.session_left_s === 0 ? "span.alarm" : "span", seconds(row.session_left_s)), "num"],
+    ["Memory", (row) => bytes(row.memory_bytes), "num"],
+    ...(page.settings.actions ? [["", cordon, "num"]] : []),
+  ];
+  const problems = data.rows.filter((row) => row.problem).map((row) => h("p.problem", `${short(page, row.node)}: ${row.problem}`));
+  return [
+    heading(page),
+    card(null, table(columns, data.rows, { empty: "There are no nodes on this page." }), problems, data.total > ROWS && pager(page, data, ROWS)),
+    h("div.halves", card("Who hears whom", hears(page, data.hears)), card("Loop delay", perNode(page, data.rows, "loop_delay_s"))),
+  ];
+}
+
+function perNode(page, rows, field) {
+  const lines = rows.slice(0, 8).map((row) => ({ label: short(page, row.node), colour: colourOf(page, row.node), value: row[field] }));
+  return chart(field, page.doc.at, lines, seconds);
+}
+
+const HEARD = {
+  yes: ["✓", "ok", "hears it"],
+  silent: ["✕", "critical", "silence"],
+  closed: ["!", "warning", "link closed, cannot reconnect"],
+  "no link": ["·", "plain", "no link"],
+  unknown: ["?", "plain", "no answer from this node"],
+};
+
+function hears(page, grid) {
+  const names = Object.keys(grid);
+  const cell = (node, peer) => {
+    if (node === peer) return h("td");
+    const [mark, level, meaning] = HEARD[grid[node]?.[peer] ?? "unknown"];
+    return h("td", h(`span.mark.${level}`, { title: `${short(page, node)} about ${short(page, peer)}: ${meaning}` }, mark));
+  };
+  const head = h("tr", h("th.dim", "row hears column"), names.map((peer) => h("th", { scope: "col" }, nodeName(page, peer))));
+  const rows = names.map((node) => h("tr", h("th", { scope: "row" }, nodeName(page, node)), names.map((peer) => cell(node, peer))));
+  const legend = Object.values(HEARD).map(([mark, level, meaning]) => h("span", h(`span.mark.${level}`, mark), meaning));
+  return [h("div.scroll", h("table.grid", h("thead", head), h("tbody", rows))), h("div.legend", legend)];
+}
+
+function processes(page, data) {
+  const columns = [
+    ["Process", (row) => [row.name ?? row.class, h("span.dim", ` ${row.id}`)], "name"],
+    ["Class", (row) => row.class, "wide"],
+    ["Status", (row) => row.status, "wide"],
+    ["Mailbox", (row) => over(row.mailbox, 100, number(row.mailbox)), "num"],
+    ["On the loop", (row) => over(row.loop_share, 0.5, percent(row.loop_share)), "num"],
+    ["Memory, about", (row) => bytes(row.memory_bytes), "num"],
+  ];
+  const place = { ...page.place, node: data.node };
+  const list = table(columns, data.rows, {
+    opens: (row) => href({ ...place, open: row.id }),
+    selected: (row) => String(row.id) === place.open,
+    empty: data.problem ? `${short(page, data.node)} does not answer: ${data.problem}` : "Measuring…",
+  });
+  return [
+    heading(page, nodeChoice(page, "Node", data.node), orders(page, { mailbox: "Mailbox", time: "Time on the loop", memory: "Memory" })),
+    h(
+      place.open ? "div.split.open" : "div",
+      card(null, list, data.rows.length > 0 && h("span.pager.dim", `The top ${data.rows.length} of ${number(data.total)}`)),
+      place.open && (data.open ? process({ ...page, place }, data.open) : panel(page, "Gone", note("This process has exited, or its node does not answer."))),
+    ),
+  ];
+}
+
+function process(page, one) {
+  const relative = (other) => (other.id == null ? other.pid : link(page, { open: other.id }, `${other.name ?? other.class} ${other.id}`));
+  const more = (shown, all) => all > shown.length && h("li.dim", `and ${number(all - shown.length)} more`);
+  const below = h("li", h("strong", one.name ?? one.class), h("ul", one.children.map((child) => h("li", relative(child))), more(one.children, one.child_count)));
+  const tree = one.supervisors.reduceRight((inner, parent) => h("li", relative(parent), h("ul", inner)), below);
+  const warning = "The process is killed, and loses what it has not saved. Its supervisor or the cluster may start it again.";
+  return panel(
+    page,
+    one.name ?? one.class,
+    facts([["Pid", one.pid], ["Class", one.class], ["Status", one.status], ["Mailbox", number(one.mailbox)], one.handling && ["Handling", one.handling]]),
+    h("div.actions", action(page, "Kill", { action: "kill", node: page.place.node, id: one.pid, confirm: String(one.id), warning })),
+    h("h3", "Stack"),
+    one.stack.length ? h("pre", one.stack.join("\n")) : note("It is not in the middle of any code."),
+    h("h3", "Supervision"),
+    one.supervisors.length || one.child_count ? h("ul.tree", tree) : note("It has no supervisor."),
+    h("h3", "Links"),
+    one.link_count ? h("ul.tree", one.links.map((other) => h("li", relative(other))), more(one.links, one.link_count)) : note("None."),
+    h("h3", "State"),
+    one.state ? facts(Object.entries(one.state)) : note("Hidden. The page shows only what the format_status method of a class allows."),
+  );
+}
+
+function ring(page, data) {
+  const all = data.arcs.reduce((sum, [, length]) => sum + length, 0);
+  let turned = 0;
+  const arc = ([node, length]) => {
+    const style = `stroke: var(${colourOf(page, node)}); stroke-dasharray: ${length} ${all}; stroke-dashoffset: ${-turned}`;
+    turned += length;
+    return h(node === data.leaving ? "circle.leaving" : "circle", { r: 80, pathLength: all, transform: "rotate(-90)", style });
+  };
+  const owned = data.rows.reduce((sum, row) => sum + row.owned, 0);
+  const label = { viewBox: "-100 -100 200 200", role: "img", "aria-label": "The hash ring, coloured by node" };
+  const drawing = h("svg.ring", label, data.arcs.map(arc), h("text.big", { y: 2 }, number(owned)), h("text", { y: 20 }, "placed"));
+  const most = 1.1 * Math.max(0.01, ...data.rows.flatMap((row) => [row.share, row.fair_share]));
+  const bar = (row) =>
+    h(
+      "div.share",
+      h("i", { style: `width: ${(100 * row.share) / most}%; background: var(${colourOf(page, row.node)})` }),
+      h("b", { style: `left: ${(100 * row.fair_share) / most}%` }),
+    );
+  const columns = [
+    ["Node", (row) => nodeName(page, row.node)],
+    ["Weight", (row) => row.weight, "num"],
+    ["Owned", (row) => number(row.owned), "num"],
+    ["Share", (row) => percent(row.share), "num"],
+    ["By weight", (row) => percent(row.fair_share), "num"],
+    ["", bar, "fill.wide"],
+  ];
+  const choice = nodeChoice({ ...page, doc: { nodes: Object.fromEntries(data.rows.map(({ node }) => [node, `${short(page, node)} leaves`])) } }, "What if", data.leaving ?? "", [["", "a node joins"]]);
+  return [
+    heading(page),
+    h(
+      "div.split.reverse",
+      card("Hash ring", drawing, note("A name goes to the node of its place on the ring, unless that node has more than its share.")),
+      h("div", card("Share against weight", table(columns, data.rows, { empty: "No node takes singletons." })), card(choice, moves(page, data.moves))),
+    ),
+  ];
+}
+
+function moves(page, found) {
+  if (!found) return note("Working it out…");
+  const columns = [
+    ["From", (move) => nodeName(page, move.from)],
+    ["To", (move) => (move.to ? nodeName(page, move.to) : h("span.alarm", "nowhere"))],
+    ["About", (move) => counted(move.count, "singleton"), "num"],
+    ["Such as", (move) => move.names.join(", ") + (move.count > move.names.length ? ", …" : ""), "names.fill"],
+  ];
+  return table(columns, found, { empty: "Nothing would move." });
+}
+
+function store(page, data) {
+  const columns = [
+    ["Node", (row) => nodeName(page, row.node)],
+    ["State", (row) => badge(row.state)],
+    ["Role", (row) => row.role],
+    ["Behind", (row) => over(row.behind, 1000, number(row.behind)), "num"],
+    ["Fsync p99", (row) => over(row.fsync_p99_s, 0.1, seconds(row.fsync_p99_s)), "num"],
+    ["Log", (row) => bytes(row.log_bytes), "num"],
+    ["Snapshot", (row) => (row.snapshot_index ? `${bytes(row.snapshot_bytes)} at ${number(row.snapshot_index)}` : row.log_bytes == null ? "–" : "none yet"), "num"],
+    ["Free disk", (row) => h(row.free_disk_bytes != null && row.free_disk_bytes < 2 ** 30 ? "span.alarm" : "span", bytes(row.free_disk_bytes)), "num"],
+  ];
+  const leader = data.leader && short(page, data.leader);
+  const warning = "Another voter becomes the leader. Writes wait for a moment.";
+  const commits = chart("commits", page.doc.at, [{ label: "commits/s", colour: "--accent", value: data.commits_per_s }], (rate) => String(+rate.toFixed(1)));
+  return [
+    heading(page, data.rows.length > 1 && leader && action(page, "Pass leadership on", { action: "step-down", node: data.leader, confirm: leader, warning })),
+    h(
+      "div.figures",
+      figure(`leader (${data.engine})`, leader ?? "none", leader ? "" : "critical"),
+      figure("term", number(data.term)),
+      figure("commits/s", number(data.commits_per_s)),
+      figure("revision", number(data.revision)),
+      figure("keys", number(data.keys)),
+    ),
+    card(null, table(columns, data.rows, { empty: `No node keeps a log, because the store is ${data.engine}.` })),
+    h("div.halves", card("Commits per second", commits), data.rows.length > 0 && card("Fsync p99", perNode(page, data.rows, "fsync_p99_s"))),
+  ];
+}
+
+function drain(page, data) {
+  const name = short(page, data.node);
+  const mark = { ok: "✓", warning: "!", critical: "✕" };
+  const checks = data.checks.map((check) => h("li", h(`span.mark.${check.level}`, mark[check.level]), check.text));
+  const warning = `${data.checks.map((check) => check.text).join(" ")} Only a restart undoes a drain.`;
+  return [
+    heading(page, nodeChoice(page, "Node", data.node)),
+    h(
+      `section.card.verdict.${data.level}`,
+      h("h2", data.verdict),
+      h("ul.checks", checks),
+      h("div.actions", action(page, `Drain ${name}`, { action: "drain", node: data.node, confirm: name, warning })),
+      note("This is a dry run. The command is ", h("code", `quorate drain --node ${data.node}`)),
+    ),
+    card("What goes where", moves(page, data.moves)),
+  ];
+}

@@ -1,0 +1,300 @@
+"""Draws the document of a view as text, for `quorate top`. Everything fits into 80 columns."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from .cluster import counted, time_of
+from .overview import Document
+from .query import Query
+
+BAR = 30  # columns
+_STYLES = {
+    "green": ("ok", "member", "running", "yes"),
+    "yellow": ("warning", "suspect", "draining", "moving", "starting", "waiting", "unknown", "closed"),
+    "red": ("critical", "lost", "failing", "silent"),
+}
+_STYLE_OF = {word: style for style, words in _STYLES.items() for word in words}
+_HEARD = {"yes": "y", "silent": "X", "closed": "!", "no link": ".", "unknown": "?"}
+_MARKS = {"ok": "ok  ", "warning": "MIND", "critical": "STOP"}
+
+Row = Mapping[str, Any]
+Column = tuple[str, Callable[[Row], object]]
+"""A heading, and the function for its cells. A heading that begins with ">" is aligned to the right; one with "*" may be cut."""
+
+
+def text(value: object, style: str = "") -> Text:
+    """Text without control characters, because names come from the cluster."""
+    plain = "-" if value is None else str(value)
+    return Text(
+        plain if plain.isprintable() else "".join(c if c.isprintable() else "?" for c in plain), style
+    )
+
+
+def status(document: Document) -> Text:
+    return text(document["status"]["text"], f"bold {_STYLE_OF[document['status']['level']]}")
+
+
+class Drawing:
+    """The body of one view. `cursor` is the index of the row that is highlighted."""
+
+    def __init__(self, document: Document, query: Query, cursor: int | None = None) -> None:
+        self._document = document
+        self._query = query
+        self._cursor = cursor
+
+    def __rich__(self) -> RenderableType:
+        data = self._document["data"]
+        return Group(*getattr(self, f"_{self._document['view']}")(data)) if data is not None else Text()
+
+    def _now(self, data: Row) -> Iterable[RenderableType]:
+        yield from self._problems(data["nodes"])
+        events = Table.grid(padding=(0, 2))
+        events.add_column(no_wrap=True, style="dim")
+        events.add_column(overflow="fold")
+        for event in data["events"]:
+            events.add_row(self._time(event["at"]), text(event["text"]) + text(f": {event['reason']}", "dim"))
+        yield events if data["events"] else Text("Nothing has happened since this history began.", "dim")
+
+    def _singletons(self, data: Row) -> Iterable[RenderableType]:
+        if self._query.open:
+            yield from self._singleton(data["open"])
+            return
+        yield self._table(
+            data["rows"],
+            ("*name", lambda row: row["name"]),
+            ("*owner", lambda row: self._node(row["owner"])),
+            (">fence", lambda row: row["fence"] or None),
+            ("phase", lambda row: _word(row["phase"])),
+            ("since", lambda row: self._time(row["since"])),
+            (">restarts", lambda row: row["restarts"]),
+            (">mailbox", lambda row: row["mailbox"]),
+            (">saved", lambda row: _age(row["checkpoint_age_s"])),
+            cursor=self._cursor,
+        )
+        matching = f" that match {self._query.filter!r}" * bool(self._query.filter)
+        yield text(f"{_range(data)}{matching}, by {self._query.order}", "dim")
+
+    def _singleton(self, one: Row | None) -> Iterable[RenderableType]:
+        if one is None:
+            yield Text("This singleton does not exist any more.")
+            return
+        yield text(one["name"], "bold") + text(f"  {one['class']}  ") + _word(one["phase"])
+        if one["problem"]:
+            yield text(one["problem"], "yellow")
+        yield self._table(
+            one["changes"][::-1],
+            ("since", lambda row: self._time(row["at"])),
+            ("*owner", lambda row: self._node(row["owner"])),
+            (">fence", lambda row: row["fence"] or None),
+            ("*reason", lambda row: row["reason"]),
+        )
+
+    def _nodes(self, data: Row) -> Iterable[RenderableType]:
+        yield self._table(
+            data["rows"],
+            ("*node", lambda row: self._node(row["node"])),
+            ("state", lambda row: _word(row["state"])),
+            ("role", lambda row: row["role"]),
+            ("*version", lambda row: row["version"]),
+            (">owned", lambda row: row["owned"]),
+            (">loop", lambda row: _seconds(row["loop_delay_s"])),
+            (">fsync", lambda row: _seconds(row["fsync_p99_s"])),
+            (">behind", lambda row: row["behind"]),
+            (">skew", lambda row: _seconds(row["skew_s"])),
+            (">session", lambda row: _seconds(row["session_left_s"])),
+        )
+        if data["total"] > len(data["rows"]):
+            yield text(_range(data), "dim")
+        yield from self._problems(data["rows"])
+        yield Text("\nRow hears column (y yes, X silence, ! closed, . no link, ? no answer)", "dim")
+        grid = Table.grid(padding=(0, 1))
+        grid.add_column(no_wrap=True)
+        grid.add_row("", *(str(number % 10) for number in range(1, len(data["hears"]) + 1)), style="dim")
+        for number, (node, heard) in enumerate(data["hears"].items(), 1):
+            words = ["" if peer == node else (heard or {}).get(peer, "unknown") for peer in data["hears"]]
+            marks = [Text(_HEARD.get(word, " "), _STYLE_OF.get(word, "")) for word in words]
+            grid.add_row(text(f"{number:>2} {self._node(node)}"[:28]), *marks)
+        yield grid
+
+    def _processes(self, data: Row) -> Iterable[RenderableType]:
+        node = self._node(data["node"])
+        if data["problem"]:
+            yield text(f"{node} does not answer: {data['problem']}", "yellow")
+        elif self._query.open:
+            yield from self._process(data["open"])
+        else:
+            yield self._table(
+                data["rows"],
+                (">id", lambda row: row["id"]),
+                ("*name", lambda row: row["name"]),
+                ("*class", lambda row: row["class"]),
+                ("status", lambda row: row["status"]),
+                (">mailbox", lambda row: row["mailbox"]),
+                (">loop", lambda row: _percent(row["loop_share"])),
+                (">memory", lambda row: _bytes(row["memory_bytes"])),
+                cursor=self._cursor,
+            )
+            yield text(
+                f"the top {len(data['rows'])} of {data['total']:,} on {node}, by {self._query.order}", "dim"
+            )
+
+    def _process(self, one: Row | None) -> Iterable[RenderableType]:
+        if one is None:
+            yield Text("This process has exited.")
+            return
+
+        def named(rows: Sequence[Row], count: int = 0) -> list[str]:
+            names = [
+                row["pid"] if row["id"] is None else f"{row['name'] or row['class']} {row['id']}"
+                for row in rows
+            ]
+            return names + [f"and {count - len(rows):,} more"] * (count > len(rows))
+
+        state = one["state"] and [f"{name} = {value}" for name, value in one["state"].items()]
+        facts = {
+            "process": [f"{one['pid']} {one['name'] or ''} ({one['class']})"],
+            "status": [f"{one['status']}, {counted(one['mailbox'], 'message')} in the mailbox"],
+            "handling": [one["handling"]] if one["handling"] else [],
+            "stack": one["stack"],
+            "supervisors": named(one["supervisors"]),
+            "children": named(one["children"], one["child_count"]),
+            "links": named(one["links"], one["link_count"]),
+            "state": ["hidden, unless its class defines format_status"] if state is None else state,
+        }
+        grid = Table.grid(padding=(0, 2))
+        grid.add_column(no_wrap=True, style="dim")
+        grid.add_column(overflow="fold")
+        for name, lines in facts.items():
+            if lines:
+                grid.add_row(name, Group(*map(text, lines)))
+        yield grid
+
+    def _ring(self, data: Row) -> Iterable[RenderableType]:
+        most = max([0.01, *(max(row["share"], row["fair_share"]) for row in data["rows"])])
+
+        def bar(row: Row) -> str:
+            cells = list(("#" * round(BAR * row["share"] / most)).ljust(BAR + 1))
+            cells[round(BAR * row["fair_share"] / most)] = "|"
+            return "".join(cells)
+
+        yield self._table(
+            data["rows"],
+            ("*node", lambda row: self._node(row["node"])),
+            (">weight", lambda row: f"{row['weight']:g}"),
+            (">owned", lambda row: row["owned"]),
+            (">share", lambda row: _percent(row["share"])),
+            (">by weight", lambda row: _percent(row["fair_share"])),
+            ("", bar),
+        )
+        yield text("")
+        yield text(
+            f"If {self._node(data['leaving'])} leaves:" if data["leaving"] else "If a node joins:", "bold"
+        )
+        yield self._moves(data["moves"])
+
+    def _store(self, data: Row) -> Iterable[RenderableType]:
+        rate = "-" if data["commits_per_s"] is None else f"{data['commits_per_s']:,.0f}"
+        yield text(
+            f"{data['engine']}: leader {self._node(data['leader']) or 'none'}, term {data['term']}, {rate} commits/s, "
+            f"revision {data['revision']:,}, {counted(data['keys'], 'key')}"
+        )
+        if data["rows"]:
+            yield text("")
+            yield self._table(
+                data["rows"],
+                ("*node", lambda row: self._node(row["node"])),
+                ("state", lambda row: _word(row["state"])),
+                ("role", lambda row: row["role"]),
+                (">behind", lambda row: row["behind"]),
+                (">fsync", lambda row: _seconds(row["fsync_p99_s"])),
+                (">log", lambda row: _bytes(row["log_bytes"])),
+                (">snapshot", lambda row: _bytes(row["snapshot_bytes"] or None)),
+                (">free disk", lambda row: _bytes(row["free_disk_bytes"])),
+            )
+
+    def _drain(self, data: Row) -> Iterable[RenderableType]:
+        yield text(f"{data['verdict']} (a dry run)", f"bold {_STYLE_OF[data['level']]}")
+        checks = Table.grid(padding=(0, 2))
+        for check in data["checks"]:
+            checks.add_row(Text(_MARKS[check["level"]], _STYLE_OF[check["level"]]), text(check["text"]))
+        yield checks
+        yield text("")
+        yield self._moves(data["moves"])
+
+    def _moves(self, moves: Sequence[Row] | None) -> RenderableType:
+        if not moves:
+            return Text("Working it out..." if moves is None else "Nothing would move.", "dim")
+        return self._table(
+            moves,
+            ("from", lambda move: self._node(move["from"])),
+            ("to", lambda move: self._node(move["to"]) or Text("nowhere", "red")),
+            (">about", lambda move: move["count"]),
+            ("*such as", lambda move: ", ".join(move["names"])),
+        )
+
+    def _problems(self, rows: Sequence[Row]) -> Iterable[Text]:
+        return (
+            text(f"{self._node(row['node'])}: {row['problem']}", "yellow") for row in rows if row["problem"]
+        )
+
+    def _table(self, rows: Sequence[Row], *columns: Column, cursor: int | None = None) -> Table:
+        table = Table(
+            box=None, pad_edge=False, collapse_padding=True, padding=(0, 1, 0, 1), header_style="bold"
+        )
+        for heading, _ in columns:
+            table.add_column(
+                heading.lstrip(">*"),
+                justify="right" if heading[:1] == ">" else "left",
+                no_wrap=heading[:1] != "*",
+            )
+        for index, row in enumerate(rows):
+            cells = [value if isinstance(value := cell(row), Text) else text(value) for _, cell in columns]
+            for one in cells:
+                one.no_wrap, one.overflow = True, "ellipsis"
+            table.add_row(*cells, style="reverse" if index == cursor else None)
+        return table
+
+    def _node(self, node: str | None) -> str | None:
+        return self._document["nodes"].get(node, node)  # type: ignore[no-any-return]  # the document is JSON
+
+    def _time(self, at: float | None) -> str:
+        return "earlier" if at is None else time_of(at, self._document["at"], self._query.utc_offset_s)
+
+
+def _word(word: str) -> Text:
+    return text(word, _STYLE_OF.get(word, ""))
+
+
+def _range(data: Row) -> str:
+    first, count = data["offset"], len(data["rows"])
+    return f"{first + 1:,}-{first + count:,} of {data['total']:,}" if count else f"0 of {data['total']:,}"
+
+
+def _seconds(seconds: float | None) -> str | None:
+    return (
+        None if seconds is None else f"{seconds:.1f}s" if abs(seconds) >= 1 else f"{round(seconds * 1000)}ms"
+    )
+
+
+def _age(seconds: int | None) -> str | None:
+    if seconds is None:
+        return None
+    units = (("d", 86400), ("h", 3600), ("m", 60))
+    return next(
+        (f"{seconds // length}{unit}" for unit, length in units if seconds >= 2 * length), f"{seconds}s"
+    )
+
+
+def _percent(share: float | None) -> str | None:
+    return None if share is None else f"{share:.1%}"
+
+
+def _bytes(size: int | None) -> str | None:
+    if size is None:
+        return None
+    power = min(4, max(size.bit_length() - 1, 0) // 10)
+    return f"{size / 1024**power:.{int(power > 0)}f} {('B', 'KiB', 'MiB', 'GiB', 'TiB')[power]}"

@@ -1,0 +1,178 @@
+"""What a node reports to the operator's page and to `quorate top`, and the actions that it carries out for them.
+
+The page asks each node for its `pulse` twice a second. Everything about the cluster as a whole comes from one node, and is asked
+for again only when the `version` in its pulse has changed.
+"""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from inspect import isawaitable
+from typing import Any, Protocol
+
+from quorate.consensus import Store, StoreError
+from quorate.core import ConfigError, LinkStats, NoProcess, ProcessNode
+from quorate.core.admin.server import Operation
+from quorate.core.links.heartbeat import SILENCE
+from quorate.core.processes.proxy import Proxy
+from quorate.monitoring.health import Health
+from quorate.monitoring.vitals import Vitals
+from quorate.registry import Singletons
+from quorate.registry.records.keys import decode_name
+
+from .inspection import find
+from .journal import Journal
+from .processes import Processes
+
+log = logging.getLogger("quorate.node")
+
+ROWS_LIMIT = 200  # in one page
+MISSED_LIMIT = 2  # heartbeats in a row, before a peer counts as silent
+RECENT_S = 30.0  # for which a link that has ended is reported, although this node does not dial again
+DRAIN_S = 30.0
+
+
+class Reporting(Protocol):
+    """The parts of a `Node` that the reports need."""
+
+    @property
+    def store(self) -> Store: ...
+
+    @property
+    def singletons(self) -> Singletons: ...
+
+    def health(self) -> Health: ...
+
+    def vitals(self) -> Vitals: ...
+
+    def link_stats(self) -> dict[str, LinkStats]: ...
+
+
+class Reports:
+    """Adds the operations whose names begin with "page." to an open node."""
+
+    def __init__(self, node: ProcessNode, parts: Reporting) -> None:
+        self._node = node
+        self._parts = parts
+        self._survey = survey = parts.singletons.survey
+        self._journal = Journal(node, parts.store, survey)
+        self._processes = processes = Processes(node)
+        operations: dict[str, Callable[..., Any]] = {
+            "pulse": self._pulse,
+            "cluster": self._cluster,
+            "singletons": self._singletons,
+            "singleton": survey.history,
+            "running": self._running,
+            "ring": survey.ring,
+            "forecast": survey.forecast,
+            "rank": processes.rank,
+            "processes": processes.top,
+            "process": processes.one,
+            "act": self._act,
+        }
+        for name, operation in operations.items():
+            node.admin.add(f"page.{name}", _with_arguments(operation))
+
+    def close(self) -> None:
+        self._journal.close()
+        self._processes.close()
+
+    def _pulse(self) -> dict[str, Any]:
+        """What only this node knows about itself."""
+        status, health, vitals = self._parts.store.status(), self._parts.health(), self._parts.vitals()
+        links = self._parts.link_stats()
+        return {
+            "node": self._node.name,
+            "version": [self._node.creation, self._survey.directory.version, self._journal.version],
+            "clock": self._node.runtime.clock.monotonic(),
+            "why": health.why,
+            "engine": status.engine,
+            "role": status.role,
+            "leader": status.leader,
+            "term": status.term,
+            "revision": status.revision,
+            "keys": status.keys,
+            "session": status.session if vitals.session_left_s else 0,
+            "voters": status.voters,
+            "processes": len(self._node.kernel.cells),
+            "vitals": {field: getattr(vitals, field) for field in Vitals.__slots__},
+            "hears": self._hears(links, status.voters),
+            "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
+        }
+
+    def _hears(self, links: Mapping[str, LinkStats], voters: Sequence[str]) -> dict[str, str]:
+        """By peer: "yes", "silent", or "closed" if the link has ended for another reason, and cannot be made again."""
+        found = {
+            peer: "silent" if link.missed_heartbeats >= MISSED_LIMIT else "yes"
+            for peer, link in links.items()
+        }
+        now, members = self._node.runtime.clock.monotonic(), self._survey.directory.members
+        for peer, (at, why) in self._journal.lost_links.items():
+            silent, failing = (
+                why.startswith(SILENCE),
+                (peer in members or peer in voters) and self._node.link_problem(peer),
+            )
+            if peer not in found and (failing or (silent and now - at < RECENT_S)):
+                found[peer] = "silent" if silent else "closed"
+        return found
+
+    async def _cluster(self) -> dict[str, Any]:
+        """The members, the counts of singletons, and the last events."""
+        census = await self._survey.census()
+        members = {
+            one.node: {
+                "weight": one.weight if one.exports else 0,
+                "draining": one.draining,
+                "cordoned": one.cordoned,
+                "version": one.labels.version,
+                "zone": one.labels.zone,
+            }
+            for one in self._survey.directory.members.values()
+        }
+        events = [event.described() for event in reversed(self._journal.events)]
+        return {"census": census, "members": members, "events": events, "lost": self._journal.lost}
+
+    async def _singletons(self, text: str, order: str, offset: int, limit: int, names: bool) -> object:
+        return await self._survey.page(text, order, max(0, offset), min(limit, ROWS_LIMIT), names=names)
+
+    def _running(self, names: list[bytes]) -> object:
+        """`Survey.running` for each name, and the clock that its times are of."""
+        rows = [self._survey.running(name) for name in names[:ROWS_LIMIT]]
+        return {"clock": self._node.runtime.clock.monotonic(), "rows": rows}
+
+    async def _act(self, action: str, target: Any, to: str | None, who: str, why: str) -> object:
+        """Log an action of an operator, and carry it out. `target` is an encoded name, a pid as text, or None for this node."""
+        node, singletons = self._node, self._parts.singletons
+        name = decode_name(target) if isinstance(target, bytes) else target or node.name
+        log.warning(
+            "%s: %r asks to %s %r%s, because: %r", node.name, who, action, name, f" to {to}" * bool(to), why
+        )
+        match action:
+            case "move" | "unpin":
+                await singletons.move(name, to)
+            case "pause" | "resume":
+                await singletons.change(action, name)
+            case "cordon" | "uncordon":
+                singletons.cordoned = action == "cordon"
+            case "drain":
+                return await node.admin.run("drain", DRAIN_S)
+            case "step-down":
+                if not await self._parts.store.transfer_leadership():
+                    raise StoreError(f"{node.name} does not lead, or no other voter has taken over in time")
+            case "kill":
+                pid = find(node, target)
+                if isinstance(cell := node.kernel.find(pid), Proxy):
+                    raise ConfigError(f"{target} only forwards messages for the node, so it was not killed")
+                if cell is None:
+                    raise NoProcess(f"there is no process {target} on {node.name}, so nothing was killed")
+                node.exit(pid, "kill")
+            case _:
+                raise ConfigError(f"there is no action {action!r:.100}")
+        return None
+
+
+def _with_arguments(operation: Callable[..., Any]) -> Operation:
+    async def run(args: Any) -> object:
+        result = operation(*args)
+        return await result if isawaitable(result) else result
+
+    return run

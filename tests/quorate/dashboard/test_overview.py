@@ -1,0 +1,438 @@
+"""What the views say about a simulated cluster in which things go wrong."""
+
+import asyncio
+import json
+import re
+from typing import Any
+
+import pytest
+
+from quorate import ConfigError, GenServer, RemoteError, ServerStatus, Supervisor, Where, child
+from quorate import Name as Named
+from quorate.core.scheduling.profile import Profile
+from quorate.dashboard.names import Names
+from quorate.dashboard.query import VIEWS
+from quorate.jepsen_like import Simulation
+from quorate.operations import processes
+from quorate.registry import survey
+
+from .support import VIEWER, VOTERS, Broken, Device, Ledger, Operator, operated
+
+
+def owners(sim: Simulation) -> dict[object, str]:
+    return {one.name: sim.short(one.owner) for one in sim.node(VIEWER).singletons.status() if one.owner}
+
+
+def owned_by(sim: Simulation, node: str) -> int:
+    return list(owners(sim).values()).count(node)
+
+
+def reasons(row: Any) -> list[str]:
+    return [change["reason"] for change in row["changes"]]
+
+
+@operated
+async def test_a_healthy_cluster_is_one_short_sentence(sim: Simulation, operator: Operator) -> None:
+    await operator.start_many(12)
+    assert (await operator.read())["status"] == {
+        "level": "ok",
+        "text": "3 of 3 voters, 1 other node; 12 singletons, all owned",
+    }
+
+
+@operated
+async def test_the_death_of_the_node_that_was_asked_is_shown_within_a_second_and_then_its_failover(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(12)
+    await operator.read()
+    had, killed_at = owned_by(sim, "a"), sim.now
+    sim.kill("a")
+    says = await operator.says()
+    assert sim.now - killed_at < 1
+    assert says.startswith("2 of 3 voters") and says.endswith(f"{had} on a suspect node; no answer from a")
+    await sim.run_for(8)
+    assert re.fullmatch(
+        rf"2 of 3 voters, 1 other node; 12 singletons, all owned; a lost \d\d:\d\d:\d\d, {had} moved",
+        await operator.says(),
+    )
+    assert f"{had} singletons moved from a to b, c: the session of a ended" in await operator.events()
+    sim.restart("a")
+    await sim.run_for(3)
+    assert (await operator.read())["status"]["level"] == "ok"
+    assert "a joined: it has a session again" in await operator.events()
+
+
+@operated
+async def test_a_node_that_is_cut_off_is_shown_within_a_second_and_delays_the_page_only_once(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start("ledger", on="b")
+    await operator.read()
+    sim.isolate("b")
+    cut_at = sim.now
+    (row,) = (found := await operator.read("singletons"))["data"]["rows"]
+    assert sim.now - cut_at < 1
+    assert "no answer from b" in found["status"]["text"] and row["phase"] == "unknown"
+    asked_at = sim.now
+    await operator.read()
+    assert sim.now - asked_at < 0.6
+
+
+@operated
+async def test_an_operator_who_looks_only_afterwards_still_learns_what_happened(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start("ledger", on="b")
+    await sim.run_for(1)
+    sim.kill("b")
+    await sim.run_for(10)
+    sim.restart("b")
+    await sim.run_for(10)
+    row = await Operator(sim, seed="b").row("ledger")  # b itself has forgotten it
+    assert [change["owner"] is None for change in row["changes"]] == [False, True, False, False]
+    assert reasons(row) == [
+        "it had no owner",
+        *["the session of b ended"] * 2,
+        "an operator or the program pinned it there",
+    ]
+    assert (row["owner"], row["restarts"], row["fence"]) == (sim.full("b"), 1, row["changes"][-1]["fence"])
+
+
+@operated
+async def test_without_a_quorum_the_page_says_so_and_shows_what_was_known(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(3)
+    await operator.read()
+    sim.kill("b")
+    sim.kill("c")
+    await sim.run_for(6)
+    for view in VIEWS:
+        found = await operator.read(view)
+        assert found["status"]["level"] == "critical" and found["data"] is not None
+        assert found["status"]["text"].startswith("No node that answers has a quorum")
+    assert {row["phase"] for row in (await operator.data("singletons"))["rows"]} == {"unknown"}
+
+
+@operated
+async def test_if_no_node_answers_there_is_no_data(sim: Simulation, operator: Operator) -> None:
+    sim.kill("a")
+    found = await operator.read()
+    assert found["data"] is None and found["status"]["text"].startswith("No node answers: nothing listens")
+
+
+@operated
+async def test_a_cut_in_one_direction_is_in_the_grid_and_the_sentence(
+    sim: Simulation, operator: Operator
+) -> None:
+    deaf, mute = [name for name in VOTERS if name != sim.leader()]
+    await operator.read()
+    sim.cut(mute, deaf, one_way=True)
+    for wait_s in (1.5, 60):  # while the link lasts, and long after
+        await sim.run_for(wait_s)
+        found = await operator.read("nodes")
+        hears = found["data"]["hears"]
+        assert hears[sim.full(deaf)][sim.full(mute)] == "silent"
+        assert hears[sim.full(mute)][sim.full(deaf)] in ("yes", "closed")
+        assert found["status"]["text"].endswith(f"{deaf} does not hear {mute}")
+    sim.heal()
+    await sim.run_for(10)
+    assert (await operator.read("nodes"))["status"]["level"] == "ok"
+
+
+@operated
+async def test_the_nodes_show_their_clock_skew_and_the_store_its_commits(
+    sim: Simulation, operator: Operator
+) -> None:
+    ledger = await operator.start("ledger")
+    source = sim.short((await operator.read())["source"])
+    skewed = next(name for name in VOTERS if name != source)
+    sim.jump(skewed, 3)
+    await sim.run_for(10)
+    skews = {sim.short(row["node"]): row["skew_s"] for row in (await operator.data("nodes"))["rows"]}
+    assert round(skews[skewed]) == 3 and skews[source] == 0
+    assert (await operator.data("store"))["commits_per_s"] is None
+    for _ in range(10):
+        await sim.start(VIEWER, ledger.call(Ledger.post))
+    store = await operator.data("store")
+    assert 10 <= store["commits_per_s"] <= 22 and store["leader"] == sim.full(sim.leader() or "")
+    assert [sim.short(row["node"]) for row in store["rows"] if row["log_bytes"]] == list(VOTERS)
+
+
+@operated
+async def test_a_row_has_the_mailbox_and_the_age_of_the_checkpoint(
+    sim: Simulation, operator: Operator
+) -> None:
+    for kind in (Ledger, Device):
+        ledger = await operator.start(kind.__name__, kind)
+        await sim.run_for(1)
+        assert (await operator.row(kind.__name__))["checkpoint_age_s"] is None
+        await sim.start(VIEWER, ledger.call(Ledger.post))
+
+        async def send(ledger: Any = ledger) -> None:
+            for _ in range(4):
+                ledger.cast(Ledger.nap, 100)
+
+        await sim.start(VIEWER, send())
+        await sim.run_for(20)
+        row = await operator.row(kind.__name__)
+        assert (row["phase"], row["mailbox"]) == ("running", 3) and 20 <= row["checkpoint_age_s"] <= 22
+
+
+@operated
+async def test_each_change_of_an_owner_has_its_reason(sim: Simulation, operator: Operator) -> None:
+    ledger, singletons = await operator.start("ledger", on="a"), sim.node(VIEWER).singletons
+    with pytest.raises(RemoteError):
+        await sim.start(VIEWER, ledger.call(Ledger.crash))
+    for change in (
+        singletons.pause("ledger"),
+        singletons.resume("ledger"),
+        singletons.move("ledger", sim.full("b")),
+    ):
+        await sim.run_for(2)
+        await sim.start(VIEWER, change)
+    await sim.run_for(2)
+    await sim.stop("b")
+    row = await operator.row("ledger")
+    assert reasons(row) == [
+        "it had no owner",
+        *["its process on a exited"] * 2,
+        "it was paused",
+        "it was resumed",
+        "an operator or the program pinned it there",
+        "b is draining",
+    ]
+    assert row["restarts"] == 1
+    assert "b left: it was drained" in await operator.events()
+    assert (await operator.says()).endswith("b missing")
+    await sim.start(VIEWER, singletons.remove("ledger"))
+    assert (await operator.events())[0].endswith(": it was removed")
+    assert sim.node("a").singletons.survey.directory.timeline.changes == {}
+
+
+@operated
+async def test_singletons_that_do_not_run_come_first_and_say_why(sim: Simulation, operator: Operator) -> None:
+    await operator.start_many(3)
+    await operator.start("x/broken", Broken)
+    await sim.start(
+        VIEWER, sim.node(VIEWER).singletons.ensure(Named(Ledger, "y/picky"), where=Where(roles=["gpu"]))
+    )
+    await sim.run_for(20)
+    found = await operator.read("singletons", order="state", limit=2)
+    broken, picky = found["data"]["rows"]
+    assert (broken["phase"], picky["phase"]) == ("failing", "waiting")
+    assert "no database" in broken["problem"] and "gpu" in picky["problem"]
+    assert found["status"]["text"].endswith("5 singletons, 1 failing, 1 without an owner")
+    assert len(await operator.events()) < 20  # one that fails again and again does not push out all else
+
+
+@operated
+async def test_pages_and_filters_cover_all_singletons_whatever_their_kind(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(20, Device)
+    await operator.start("Zoë")
+    await sim.start(VIEWER, sim.node(VIEWER).entity(Ledger, 7).call(Ledger.post))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(survey, "AT_ONCE", 3)
+        pages = [
+            await operator.data("singletons", order="name", offset=offset, limit=8)
+            for offset in (0, 8, 16, 99)
+        ]
+    assert [page["total"] for page in pages] == [22] * 4
+    partition, *names = [row["name"] for page in pages for row in page["rows"]]
+    assert partition.startswith("Ledger/") and names == [
+        "Zoë",
+        *(f"ledger/{number:02d}" for number in range(20)),
+    ]
+    assert "21 singletons and 1 partition of entities, all owned" in await operator.says()
+    for text, count in (("LEDGER/1", 10), ("zoË", 1), ("running", 22), ("nothing", 0)):
+        assert (await operator.data("singletons", filter=text))["total"] == count
+
+
+@operated
+async def test_the_dry_run_of_a_drain_is_what_then_happens(sim: Simulation, operator: Operator) -> None:
+    await operator.start_many(30)
+    before, drain = owners(sim), await operator.data("drain", node="b")
+    assert (drain["level"], drain["verdict"]) == ("ok", "It is safe to drain b") and owners(sim) == before
+    await sim.stop("b")
+    await sim.run_for(1)
+    went = [node for name, node in owners(sim).items() if before[name] == "b"]
+    assert sum(move["count"] for move in drain["moves"]) == len(went) > 0
+    for move in drain["moves"]:
+        assert abs(move["count"] - went.count(sim.short(move["to"]))) <= 1
+    drain = await operator.data("drain", node="a")
+    assert drain["verdict"] == "Do not drain a" and drain["checks"][0]["text"].startswith(
+        "No majority: 1 of 3"
+    )
+
+
+@operated
+async def test_the_dry_run_names_singletons_that_no_other_node_could_take(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start("ledger", on="a")
+    for name in "bc":
+        await operator.act("cordon", name, node=sim.full(name))
+    drain = await operator.data("drain", node="a")
+    assert drain["level"] == "critical"
+    assert drain["moves"] == [{"from": sim.full("a"), "to": None, "count": 1, "names": ["ledger"]}]
+
+
+@operated
+async def test_the_ring_shows_shares_and_what_a_new_node_would_get(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(24)
+    ring = await operator.data("ring")
+    assert {sim.short(row["node"]): row["owned"] for row in ring["rows"]} == {
+        name: owned_by(sim, name) for name in VOTERS
+    }
+    assert {row["fair_share"] for row in ring["rows"]} == {1 / 3}
+    assert sum(length for _, length in ring["arcs"]) == survey.ARCS
+    assert sum(move["count"] for move in ring["moves"] if move["to"] == ring["joining"]) == 6
+
+
+class Vault(GenServer):
+    def __init__(self) -> None:
+        self.password = "hunter2"
+        self.rows = [f"{number:01000d}" for number in range(1000)]
+
+    async def wait(self, secret: str) -> None:
+        await asyncio.sleep(1000)
+
+
+class OpenVault(Vault):
+    def format_status(self, status: ServerStatus) -> ServerStatus:
+        return status.hide("password")
+
+
+class Bank(Supervisor):
+    def __init__(self) -> None:
+        super().__init__([child(Vault), child(OpenVault)])
+
+
+async def bank(sim: Simulation) -> None:
+    async def start() -> None:
+        node = sim.node("a")
+        for one in await (await node.start(Bank)).call(Bank.which_children):
+            assert one.pid is not None
+            for _ in range(5):
+                node.ref(one.pid, Vault).cast(Vault.wait, "hunter2" * (one.id == "Vault"))
+
+    await sim.start("a", start())
+
+
+@operated
+async def test_a_process_shows_its_stack_and_supervisor_and_only_the_state_that_its_class_allows(
+    sim: Simulation, operator: Operator
+) -> None:
+    await bank(sim)
+    for order in ("memory", "mailbox"):
+        rows = (await operator.data("processes", node="a", order=order))["rows"][:2]
+        assert sorted(row["class"] for row in rows) == ["OpenVault", "Vault"]
+        assert all(row["mailbox"] == 4 and 1e6 < row["memory_bytes"] < 1.2e6 for row in rows)
+    found = {
+        row["class"]: (await operator.data("processes", node="a", open=str(row["id"])))["open"]
+        for row in rows
+    }
+    assert "hunter2" not in json.dumps(found)
+    assert found["Vault"]["state"] is None and found["OpenVault"]["state"]["password"] == "(hidden)"
+    assert any(place.endswith("in Vault.wait") for place in found["Vault"]["stack"])
+    (supervisor,) = found["Vault"]["supervisors"]
+    assert found["Vault"]["links"] == [supervisor]
+    above = (await operator.data("processes", node="a", open=str(supervisor["id"])))["open"]
+    assert [one["class"] for one in above["children"]] == ["Vault", "OpenVault"]
+
+
+@operated
+async def test_nothing_is_asked_or_measured_while_nobody_looks(sim: Simulation, operator: Operator) -> None:
+    node = sim.node("a")
+    await operator.read("processes", node="a")
+    assert isinstance(node.kernel.scheduler.monitor, Profile) and node.admin._sessions
+    await sim.run_for(2 * processes.WINDOW_S + 1)
+    assert not isinstance(node.kernel.scheduler.monitor, Profile)
+    assert not any(sim.node(name).admin._sessions for name in sim.names)
+    assert operator.peers._timer is None
+
+
+@operated
+async def test_what_has_not_changed_is_not_asked_for_again(sim: Simulation, operator: Operator) -> None:
+    await operator.start_many(3)
+    await sim.run_for(10)
+    asked: list[str] = []
+    for name in sim.names:
+        admin = sim.node(name).admin
+        admin.run = lambda op, args, run=admin.run: asked.append(op) or run(op, args)  # type: ignore[method-assign, misc, func-returns-value]  # a spy
+    for _ in range(6):
+        await operator.read("singletons")
+    assert asked.count("page.cluster") == asked.count("page.singletons") == 1
+
+
+@operated
+async def test_hidden_names_are_in_no_view_and_cannot_be_guessed_with_the_filter(
+    sim: Simulation, operator: Operator
+) -> None:
+    hiding = Operator(sim, Names(b"key"))
+    ledger = await operator.start("customer/alice", on="a")
+    await operator.start("customer/bob", Broken)
+    await sim.start(VIEWER, ledger.call(Ledger.post))
+    await sim.run_for(2)
+    rows = (await hiding.data("singletons"))["rows"]
+    seen = [await hiding.read(view, node="a") for view in VIEWS]
+    seen += [await hiding.read("singletons", open=row["id"]) for row in rows]
+    assert all(document["data"]["open"] for document in seen[-2:])
+    for node in ("a", VIEWER):
+        seen += [
+            await hiding.read("processes", node=node, open=str(pid.serial))
+            for pid in sim.node(node).processes()
+        ]
+    for secret in ("customer", b"customer".hex(), "no database"):
+        assert secret not in json.dumps(seen)
+    assert (await hiding.data("singletons", filter="alice"))["total"] == 0
+    assert await hiding.act("pause", rows[0]["name"], id=rows[0]["id"]) == f"pause {rows[0]['name']}: done"
+
+
+def test_an_action_must_be_confirmed_and_is_logged_with_who_and_why(caplog: pytest.LogCaptureFixture) -> None:
+    @operated
+    async def test(sim: Simulation, operator: Operator) -> None:
+        await operator.start("ledger", on="a")
+        move = {"id": (await operator.row("ledger"))["id"], "to": sim.full("b")}
+        with pytest.raises(ConfigError, match="type ledger to confirm"):
+            await operator.act("move", "Ledger", **move)
+        with pytest.raises(ConfigError, match="give a reason"):
+            await operator.act("move", "ledger", **move, why=" ")
+        with pytest.raises(ConfigError, match="there is no node"):
+            await operator.act("drain", "evil", node="evil@10.9.9.9:1")
+        assert "asks to" not in caplog.text
+        await operator.act("move", "ledger", **move)
+        await sim.run_for(1)
+        assert owners(sim) == {"ledger": "b"}
+        assert f"'ada' asks to move 'ledger' to {sim.full('b')}, because: 'ticket 7'" in caplog.text
+
+    test()
+
+
+@operated
+async def test_the_actions_on_nodes_and_processes_do_what_they_say(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start("ledger", on="a")
+    await sim.run_for(1)
+    leader = sim.leader() or ""
+    await operator.act("step-down", leader, node=sim.full(leader))
+    await sim.run_for(1)
+    assert sim.leader() not in (leader, None)
+    with pytest.raises(RemoteError, match="does not lead"):
+        await operator.act("step-down", leader, node=sim.full(leader))
+    pid = sim.node("a").singletons.pid_of("ledger")
+    assert pid is not None
+    await operator.act("kill", str(pid.serial), node=sim.full("a"), id=str(pid))
+    await sim.run_for(2)
+    assert (await operator.row("ledger"))["restarts"] == 1
+    assert (
+        await operator.act("drain", "a", node=sim.full("a"))
+        == "a has handed over 1 singleton; 0 could not move"
+    )
+    assert (await operator.says()).endswith("a draining")

@@ -1,0 +1,76 @@
+"""`quorate top`: the views in 80 columns, and its keys."""
+
+from dataclasses import replace
+
+from rich.console import Console
+
+from quorate.dashboard.query import VIEWS, Query
+from quorate.dashboard.top import Screen
+from quorate.jepsen_like import Simulation
+
+from .support import Operator, operated
+
+
+class Terminal:
+    def __init__(self, operator: Operator) -> None:
+        self.screen = Screen(replace(Query().checked(), limit=5))
+        self._operator = operator
+
+    async def shows(self, keys: str = "") -> str:
+        for key in keys:
+            self.screen.press(key)
+        query = self.screen.query
+        self.screen.document = await self._operator.read(
+            **{field: getattr(query, field) for field in Query.__slots__}
+        )
+        console = Console(width=80, color_system=None)
+        with console.capture() as captured:
+            console.print(self.screen, crop=False)
+        assert max(map(len, captured.get().splitlines())) <= 80
+        return captured.get()
+
+
+@operated
+async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failure(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(6)
+    await operator.start("a long name, [red]with markup\x1b[2J " + "x" * 200)
+    terminal = Terminal(operator)
+    await terminal.shows()
+    sim.kill("b")
+    await sim.run_for(8)
+    expected = {
+        "now": "b was lost: its session ended",
+        "singletons": "fence phase since restarts mailbox saved",
+        "nodes": "node state role version owned loop fsync behind skew session",
+        "processes": "class status mailbox loop memory",
+        "ring": "If a node joins:",
+        "store": "behind fsync log snapshot free disk",
+        "drain": "Do not drain a",
+    }
+    for number, view in enumerate(VIEWS, 1):
+        shown = await terminal.shows(str(number))
+        assert "2 of 3 voters" in shown and expected[view] in " ".join(shown.split()) and "\x1b" not in shown
+    shown = await terminal.shows("2/long\n")
+    assert "a long name, [red]" in shown and "restarts" in shown and "running" in shown
+
+
+@operated
+async def test_the_keys_page_sort_filter_and_open(sim: Simulation, operator: Operator) -> None:
+    await operator.start_many(12)
+    terminal = Terminal(operator)
+    assert "1-5 of 12, by name" in await terminal.shows("2s")
+    for first in (6, 11, 11):
+        assert f"ledger/{first - 1:02d}" in await terminal.shows(">")
+    assert "1-2 of 2 that match 'ledger/1'" in await terminal.shows("/ledger/1q\x7f\n")
+    assert "ledger/11  Ledger  running" in await terminal.shows("jjj\n")
+    assert "of 2" in await terminal.shows("\x1b")
+    await terminal.shows("4")
+    assert "hidden, unless its class defines format_status" in await terminal.shows("\n")
+    assert "drain a" in await terminal.shows("7") and "drain b" in await terminal.shows("n")
+    await terminal.shows("5")
+    assert "If a leaves" in await terminal.shows("n")
+    assert not terminal.screen.ended
+    terminal.screen.press("q")
+    assert terminal.screen.ended
