@@ -63,6 +63,7 @@ from .lanes.stats import LaneStats, LinkStats
 from .links.config import LinkConfig
 from .links.link import Peer
 from .links.links import LinkListener, Links
+from .logs import LogFilter, current_log, log_fields
 from .node import LinkLayer, ProcessNode, Subscription
 from .processes.calls import Caller, Request
 from .processes.cell import Cell
@@ -89,6 +90,7 @@ from .runtime.ports import (
 )
 from .runtime.real import RealClock, RealEntropy, RealNetwork, make_temporary_dir, real_runtime, remove_tree
 from .runtime.real_disk import RealDisk
+from .runtime.safe_logger import Subject, SubjectLogger
 from .runtime.slices import SLICE_S, URGENT, fair_share
 from .runtime.timers import MessageTimer, sleep, timeout
 from .scheduling.call_context import current_sender
@@ -201,6 +203,7 @@ __all__ = [
     "LinkStats",
     "Links",
     "LocalNameTaken",
+    "LogFilter",
     "MailboxFull",
     "MailboxLimit",
     "MailboxPolicy",
@@ -250,6 +253,8 @@ __all__ = [
     "SignalLane",
     "Static",
     "Statistics",
+    "Subject",
+    "SubjectLogger",
     "Subscription",
     "Supervisor",
     "SupervisorError",
@@ -268,12 +273,14 @@ __all__ = [
     "call_method",
     "canonical",
     "child",
+    "current_log",
     "current_sender",
     "decode_result",
     "encode_error",
     "encode_value",
     "exception_parts",
     "fair_share",
+    "log_fields",
     "make_temporary_dir",
     "method_name",
     "node_itself",

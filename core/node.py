@@ -33,6 +33,7 @@ from .lanes.signal_lane import SignalLane
 from .links.connection import Connection
 from .links.endpoint import Endpoint
 from .links.link import Handler, Peer
+from .logs import node_closed, node_opened
 from .processes.calls import DownCallback, PendingCall
 from .processes.config import ProcessConfig
 from .processes.crash_report import describe_process
@@ -180,6 +181,7 @@ class ProcessNode:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
         self._kernel = kernel
+        node_opened(kernel)
         self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()
@@ -204,6 +206,8 @@ class ProcessNode:
         if self._kernel is not None and self._links is not None:
             await self._links.stop()
             await self.admin.close(f"{self.name} is stopping")
+        if self._kernel is not None:
+            node_closed(self._kernel)
 
     async def __aenter__(self) -> Self:
         await self.open()

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.core.runtime.ports import Timer
-from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.safe_logger import SafeLogger, Subject, SubjectLogger
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.task_driver import TaskDriver
 from quorate.core.values.pid import KILL, KILLED, SHUTDOWN, Down, ExitSignal, MonitorRef, Pid
@@ -88,8 +88,16 @@ class DependentGroup(Protocol):
 
     def protects(self, cell: "Cell") -> bool: ...
 
+    def identity(self) -> tuple[object, int] | None: ...
+
 
 DEPENDENTS: ContextVar[DependentGroup | None] = ContextVar("quorate_owner", default=None)
+
+
+def subject_of(pid: Pid, group: DependentGroup | None) -> Subject:
+    """A process, with the name and fence of the singleton that it is, or belongs to."""
+    name, fence = (None if group is None else group.identity()) or (None, None)
+    return Subject(pid.node, name, fence, pid)
 
 
 class Cell:
@@ -399,7 +407,7 @@ class Cell:
             return
         if self.pid.serial in self.kernel.parents and is_reason(self.reason, SHUTDOWN):
             self.reason = KILLED  # a child that does not stop in time is killed
-        log.warning(
+        self.log().warning(
             "%s did not finish its exit within %g s, so it was abandoned (exit reason: %s)",
             self.describe(),
             deadline_s,
@@ -443,6 +451,13 @@ class Cell:
     def replaceable(self) -> bool:
         """Whether another process may already act in place of this one. Then its cleanup must not await anything."""
         return self.gate is not None and self.gate.lasts_s() <= 0
+
+    def subject(self) -> Subject:
+        return subject_of(self.pid, self.context.get(DEPENDENTS))
+
+    def log(self) -> SubjectLogger:
+        """The logger for events of this process that may happen to thousands of singletons together."""
+        return self.kernel.summaries.about("quorate.process", self.subject(), self.label)
 
     def describe(self) -> str:
         name = f" {self.name!r}" if self.name is not None else ""

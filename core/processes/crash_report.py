@@ -21,14 +21,11 @@ import reprlib
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.text import replace_surrogates, safe_repr
 
 from .calls import Request
 from .cell import Cell
 from .status import HIDDEN, ServerStatus
-
-log = SafeLogger("quorate.process")
 
 ATTRIBUTES_LIMIT = 50  # of a server's state
 TEXT_LIMIT = 200  # characters of each
@@ -48,7 +45,7 @@ def report_crash(cell: Cell, error: BaseException) -> None:
     shown = "" if state is None else f"; state: {', '.join(f'{name}={text}' for name, text in state.items())}"
     handling = "" if status.message is None else f"; last message: {message}"
     parent_info = cell.kernel.parents.get(cell.pid.serial)
-    log.error(
+    cell.log().error(
         "process %s crashed: %s%s%s",
         cell.describe(),
         safe_repr(status.reason),
@@ -79,7 +76,7 @@ def report_late(cell: Cell, error: BaseException, where: str) -> None:
 
     Its exit reason does not change.
     """
-    log.warning(
+    cell.log().warning(
         "%s raised %s: %s",
         cell.describe(),
         where,

@@ -19,7 +19,7 @@ from typing import Any
 
 from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
-from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger
+from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
 from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.scheduler import Scheduler
@@ -83,6 +83,7 @@ class Kernel:
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)
         self.limited_log = LimitedLogger("quorate.process", clock)
+        self.summaries = Summaries(clock)
         self._node_watchers: dict[int, Cell] = {}
         self._timers: dict[int, dict[MessageTimer, None]] = {}  # of messages to local processes, by serial
         self._callbacks: dict[MonitorRef, tuple[Pid, DownCallback]] = {}

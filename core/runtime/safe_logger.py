@@ -1,4 +1,4 @@
-"""A logger whose methods never raise, and one that other nodes cannot flood.
+"""Loggers: one whose methods never raise, one that other nodes cannot flood, and one that many singletons cannot flood.
 
 `logging` passes on exceptions from the application's handlers and filters. Such an exception during the exit of a
 process would leave it neither alive nor dead. So this logger writes them to `sys.stderr`, as
@@ -8,12 +8,39 @@ process would leave it neither alive nor dead. So this logger writes them to `sy
 import logging
 import sys
 import traceback
+from collections.abc import Hashable
+from dataclasses import dataclass, field
 from typing import Any
 
-from .ports import Clock
+from .ports import Clock, Timer
 
 RECORDS_LIMIT = 20  # of one kind ...
 PERIOD_S = 60.0  # ... in this time
+SUMMARY_S = 1.0  # before the first summary; each further one takes twice as long, up to `PERIOD_S`
+NAMES_SHOWN = 3  # in the text of a summary
+NAMES_LIMIT = 1000  # in its facts
+EXAMPLE_LIMIT = 300  # characters of the first record that a summary repeats
+
+FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """What a log record or a span is about. None: it is not known.
+
+    `name` is that of a singleton, the key of an entity, or a registered name.
+    """
+
+    node: str | None
+    name: object = None
+    fence: int | None = None
+    pid: object = None
+
+    def fields(self) -> dict[str, Any]:
+        """The known parts as attributes of a record. All but the fence are text, which any handler can write."""
+        name = self.name if self.name is None or isinstance(self.name, str) else repr(self.name)
+        values = self.node, name, self.fence or None, None if self.pid is None else str(self.pid)
+        return {key: value for key, value in zip(FIELDS, values, strict=True) if value is not None}
 
 
 class SafeLogger:
@@ -23,6 +50,9 @@ class SafeLogger:
 
     def __init__(self, name: str) -> None:
         self._logger = logging.getLogger(name)
+
+    def is_enabled(self, level: int) -> bool:
+        return self._logger.isEnabledFor(level)
 
     def debug(self, text: str, *args: object, **options: Any) -> None:
         self._log(logging.DEBUG, text, args, options)
@@ -59,8 +89,8 @@ class LimitedLogger:
         self._clock = clock
         self._periods: dict[str, tuple[float, int]] = {}  # by text: its end, and the events in it
 
-    def warning(self, text: str, *args: object) -> None:
-        self._limited(logging.WARNING, text, args)
+    def warning(self, text: str, *args: object, **options: Any) -> None:
+        self._limited(logging.WARNING, text, args, **options)
 
     def error(self, text: str, *args: object) -> None:
         self._limited(logging.ERROR, text, args)
@@ -81,6 +111,126 @@ class LimitedLogger:
             note = f" (further records of this kind are left out for {ends_at - now:.0f} s)"
         if events < RECORDS_LIMIT:
             self._logger._log(level, text + note, args, {"stacklevel": 4, **options})
+
+
+@dataclass(slots=True)
+class _Series:
+    """Records of one kind. The first one was about `first`, and began with `example`."""
+
+    logger: SafeLogger
+    level: int
+    example: str
+    first: Subject
+    ends_at: float
+    period_s: float = SUMMARY_S
+    count: int = 0  # since the last summary
+    names: dict[str, None] = field(default_factory=dict)
+    timer: Timer | None = None
+
+
+class Summaries:
+    """Keeps a failure of many singletons from flooding the log. Each node has one.
+
+    The records about the first name of a series are written in full. Those about other names are written at DEBUG, and counted
+    in a summary, which has the original level. A series ends with a period in which nothing was counted.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._series: dict[Hashable, _Series] = {}
+
+    def about(self, logger: str, subject: Subject, kind: Hashable = None) -> "SubjectLogger":
+        """A logger for records about `subject`. A series has one format string, one type of exception, and one `kind`."""
+        return SubjectLogger(self, SafeLogger(logger), subject, kind)
+
+    def counted(
+        self,
+        key: Hashable,
+        logger: SafeLogger,
+        level: int,
+        text: str,
+        args: tuple[object, ...],
+        subject: Subject,
+    ) -> bool:
+        """Count a record for a summary. Returns False if it has to be written in full."""
+        series, now = self._series.get(key), self._clock.monotonic()
+        if series is None or (series.timer is None and now >= series.ends_at):
+            self._series[key] = _Series(logger, level, _first_line(text, args), subject, now + SUMMARY_S)
+            return False
+        if subject.name == series.first.name:
+            return False
+        series.count += 1
+        if len(series.names) < NAMES_LIMIT:
+            series.names[subject.fields()["quorate_name"]] = None
+        if series.timer is None:
+            series.timer = self._clock.call_later(series.ends_at - now, self._summarise, series)
+        return True
+
+    def flush(self) -> None:
+        """Write the summaries that are not due yet."""
+        for series in self._series.values():
+            if series.timer is not None:
+                series.timer.cancel()
+                self._summarise(series)
+
+    def _summarise(self, series: _Series) -> None:
+        count, names = series.count, list(series.names)
+        series.count, series.names, series.timer = 0, {}, None
+        series.period_s = min(2 * series.period_s, PERIOD_S)
+        series.ends_at = self._clock.monotonic() + series.period_s
+        series.logger.log(
+            series.level,
+            "%d more (%s%s) like this: %s",
+            count,
+            ", ".join(names[:NAMES_SHOWN]),
+            ", ..." if len(names) > NAMES_SHOWN else "",
+            series.example,
+            extra=Subject(series.first.node).fields()
+            | {"quorate": {"event": "summary", "count": count, "names": names}},
+        )
+
+
+class SubjectLogger:
+    """Writes records with the fields of one `Subject`. If that has a name, warnings and errors go through `Summaries`."""
+
+    __slots__ = ("_kind", "_logger", "_subject", "_summaries")
+
+    def __init__(self, summaries: Summaries, logger: SafeLogger, subject: Subject, kind: Hashable) -> None:
+        self._summaries = summaries
+        self._logger = logger
+        self._subject = subject
+        self._kind = kind
+
+    def debug(self, text: str, *args: object, **options: Any) -> None:
+        self._log(logging.DEBUG, text, args, options)
+
+    def info(self, text: str, *args: object, **options: Any) -> None:
+        self._log(logging.INFO, text, args, options)
+
+    def warning(self, text: str, *args: object, **options: Any) -> None:
+        self._log(logging.WARNING, text, args, options)
+
+    def error(self, text: str, *args: object, **options: Any) -> None:
+        self._log(logging.ERROR, text, args, options)
+
+    def log(self, level: int, text: str, *args: object, **options: Any) -> None:
+        self._log(level, text, args, options)
+
+    def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
+        if level >= logging.WARNING and self._subject.name is not None:
+            key = text, type(options.get("exc_info")), self._kind
+            if self._summaries.counted(key, self._logger, level, text, args, self._subject):
+                level = logging.DEBUG
+        if self._logger.is_enabled(level):
+            extra = self._subject.fields() | options.get("extra", {})
+            self._logger._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
+
+
+def _first_line(text: str, args: tuple[object, ...]) -> str:
+    try:
+        return (text % args).partition("\n")[0][:EXAMPLE_LIMIT]
+    except Exception:  # noqa: BLE001 -- the `__str__` of a user's exception may raise anything
+        return text
 
 
 def _report_failure(name: str) -> None:

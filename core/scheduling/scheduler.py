@@ -183,7 +183,7 @@ class Scheduler:
         if type(self.monitor) is Profile:
             self.monitor.count(process.pid, tick)
         if seconds > self.slow_s:
-            self._report_slow(process.describe(), now - seconds, seconds, where)
+            self._report_slow(process.describe(), process.pid, now - seconds, seconds, where)
 
     def start_profile(self) -> Profile:
         """Measure each step from now on. Call this, and `stop_profile`, outside of all processes."""
@@ -195,7 +195,7 @@ class Scheduler:
         if isinstance(self.monitor, Profile):
             self.monitor = self.monitor.monitor
 
-    def _report_slow(self, who: str, began: float, seconds: float, where: str) -> None:
+    def _report_slow(self, who: str, pid: Pid | None, began: float, seconds: float, where: str) -> None:
         """Log that a process blocked the loop.
 
         The record includes the time spent in garbage collection, for which the process may not be to blame.
@@ -211,7 +211,7 @@ class Scheduler:
             f". Stack:\n{stack}" if stack else f" ({where})" if where else "",
             extra={
                 "quorate": {"event": "slow", "who": who, "seconds": seconds, "where": where, "stack": stack}
-                | {"gc_time_s": gc_time_s}
+                | {"gc_time_s": gc_time_s, "pid": pid}
             },
         )
 

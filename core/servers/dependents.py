@@ -23,7 +23,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from quorate.core.processes.cell import DEPENDENTS, Cell, Gate
+from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -80,6 +80,11 @@ class Dependents:
         Then it must still be able to hand over, so exit signals do not end it, except for an explicit `kill`.
         """
         return cell is self._owner and (self._stopped or not self._gate())
+
+    def identity(self) -> tuple[object, int] | None:
+        """The name and fence of the gated process, while it lives."""
+        server = getattr(self._owner, "server", None)
+        return None if server is None else server._quorate_identity()
 
     def allow(self) -> None:
         """Let tasks and processes created from now on run while the gate is open. This is the default."""
@@ -196,8 +201,9 @@ class Dependents:
         """Stop the remaining dependents without waiting: none of their code runs again."""
         overdue = self._lasts_s() > 0
         deadline_s = self._kernel.config.exit_deadline_s
+        logger = self._kernel.summaries.about("quorate.process", subject_of(self._pid, self), self._label)
         if not overdue:
-            log.info(
+            logger.info(
                 "%s (%s) may already run on another node, so its %d remaining tasks and processes were abandoned",
                 self._pid,
                 self._label,
@@ -206,7 +212,7 @@ class Dependents:
         tasks, self._tasks = self._tasks, {}
         for task, steps in tasks.items():
             if overdue:
-                log.warning(
+                logger.warning(
                     "%s, a task of %s (%s), did not finish within %g s, so it was abandoned",
                     task.get_name(),
                     self._pid,

@@ -189,6 +189,10 @@ class GenServer:
         """
         return status
 
+    def _quorate_identity(self) -> tuple[object, int] | None:
+        """The name and fence of a singleton, for log records and spans."""
+        return None
+
     def _quorate_own_ref(self) -> Any:
         """The ref that `Ref.of` returns, for behaviours whose servers are not addressed by pid."""
         return None

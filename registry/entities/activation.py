@@ -1,15 +1,15 @@
 """An entity in memory: its process, and the messages that it has not begun to handle."""
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from quorate.consensus import Store
-from quorate.core import Caller, Clock, Codec, NoProcess, Pid, ProcessNode, Ref, Request
+from quorate.core import Caller, Clock, Codec, NoProcess, Pid, ProcessNode, Ref, Request, SubjectLogger
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, holds_singletons
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.owned import Owned
@@ -19,8 +19,6 @@ from .held_process import HeldProcess
 from .pacer import Pacer
 from .reminders import Reminders
 from .singleton import Parked, Singleton
-
-log = logging.getLogger("quorate.registry")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +48,7 @@ class Surroundings:
     starts: Backlog
     names: Callable[[], Iterable[bytes]]  # of the singletons in the partition
     mark_used: Callable[[], None]  # the partition acts, although it may have had no message
-    report: Callable[[str, bytes], None]  # see `HostContext.report`
+    report: Callable[[str, bytes, int], None]  # see `HostContext.report`
 
     @property
     def codec(self) -> Codec:
@@ -63,6 +61,10 @@ class Surroundings:
     def describe(self, key: bytes) -> str:
         """An entity in the words of the log."""
         return f"the {'singleton' if holds_singletons(self.name) else 'entity'} {decode_name(key)!r} ({self.kind.__qualname__})"
+
+    def log(self, key: bytes, fence: int, pid: Pid | None = None) -> SubjectLogger:
+        """The logger for records about an entity."""
+        return log_about(self.node, decode_name(key), fence, pid, kind=self.kind)
 
 
 class Passed:
@@ -171,6 +173,10 @@ class Activation(HeldProcess):
     @property
     def term(self) -> object:
         return decode_name(self.key)
+
+    @property
+    def log(self) -> SubjectLogger:
+        return self._around.log(self.key, self.fence, self.pid)
 
     def accept(self, message: Passed) -> None:
         """Put a message into the mailbox."""

@@ -30,12 +30,14 @@ from quorate.core import (
     Request,
     Timer,
     TooLarge,
+    current_log,
     safe_repr,
     sleep,
     start_held,
     timeout,
 )
 from quorate.registry.errors import ClaimLost, DoesNotStart
+from quorate.registry.logs import LOGGER
 from quorate.registry.routing.messages import RECONCILE, REMINDER
 
 from .activation import Activation, Passed, Surroundings
@@ -45,8 +47,6 @@ from .pacer import Countdown
 from .reminders import Due
 from .singleton import Parked, Singleton, begin, gated
 from .versions import require_readable, version_of
-
-log = logging.getLogger("quorate.registry")
 
 SAVED = "saved"  # the exit reason of an entity that was stopped after its state was saved
 RETIRED = "retired"
@@ -215,7 +215,7 @@ class Partition(Singleton[Left]):
         unbegun = entity.take_unbegun()
         text = f"{self.around.describe(entity.key)} does not start on {self.around.node.name}: {safe_repr(error)}"
         trace = error if isinstance(error, Exception) else None
-        log.error("%s; %d messages to it were not handled", text, len(unbegun), exc_info=trace)
+        entity.log.error("%s; %d messages to it were not handled", text, len(unbegun), exc_info=trace)
         for message in unbegun:
             message.fail(DoesNotStart(f"{text}; the call was not handled"))
 
@@ -301,7 +301,7 @@ class Partition(Singleton[Left]):
             return
         except Exception as error:
             if self.around.gate() and not isinstance(error, HandOverTooSlow):
-                log.warning(
+                entity.log.warning(
                     "%s is idle, but goes on, because hand_over failed", self._name(entity), exc_info=error
                 )
                 assert entity.control is not None and entity.control.dependents is not None
@@ -327,14 +327,16 @@ class Partition(Singleton[Left]):
 
     async def _take_back(self, entity: Activation, handed: Handed, why: Exception) -> None:
         """An idle entity goes on, because its state cannot be saved."""
-        log.warning("%s is idle, but goes on, because its state is not saved: %s", self._name(entity), why)
+        entity.log.warning(
+            "%s is idle, but goes on, because its state is not saved: %s", self._name(entity), why
+        )
         assert entity.control is not None
         try:
             await entity.control.run(partial(begin, state=handed.state, control=entity.control))
         except CalleeExited:
             return
         except Exception as error:
-            log.warning(
+            entity.log.warning(
                 "%s does not go on: it starts again with the next message", self._name(entity), exc_info=error
             )
             try:
@@ -385,7 +387,9 @@ class Partition(Singleton[Left]):
         return self.around.describe(entity.key)
 
     def _lost(self, entity: Activation, error: BaseException) -> None:
-        log.error("the state of %s since its last checkpoint is lost", self._name(entity), exc_info=error)
+        entity.log.error(
+            "the state of %s since its last checkpoint is lost", self._name(entity), exc_info=error
+        )
 
     # The partition itself
 
@@ -398,7 +402,9 @@ class Partition(Singleton[Left]):
                 await self.checkpoint({})  # so that no later owner saves them again
                 break
             except StoreError as error:
-                log.info("cannot save the states that the last owner of %r has left: %s", self.name, error)
+                current_log(LOGGER).info(
+                    "cannot save the states that the last owner of %r has left: %s", self.name, error
+                )
                 await sleep(self.around.clock, RETRY_S)
         self._open = True
         self._take_unbegun()
@@ -443,10 +449,14 @@ class Partition(Singleton[Left]):
             else:
                 adopted = self.checkpoints.read(key).is_state(one[0])
         except TooLarge as error:
-            log.error("%s was left with a state that cannot be saved: %s", name, error)
+            self.around.log(key, self.fence).error(
+                "%s was left with a state that cannot be saved: %s", name, error
+            )
             return
         if not adopted and not any(one[3:4]):  # otherwise the later owner began with that state
-            log.log(level, "%s was used since, so the state that was left is dropped", name)
+            self.around.log(key, self.fence).log(
+                level, "%s was used since, so the state that was left is dropped", name
+            )
 
     def _take_unbegun(self) -> None:
         unbegun, self._unbegun = self._unbegun, []
@@ -474,7 +484,7 @@ class Partition(Singleton[Left]):
             for task in [entity.stopping for entity in self._active.values() if entity.stopping is not None]:
                 await countdown.wait(task)
             if self._active and countdown.left_s <= 0:
-                log.error(
+                current_log(LOGGER).error(
                     "%d entities of %r have not stopped in time, so their states since their last checkpoints are lost",
                     len(self._active),
                     self.name,

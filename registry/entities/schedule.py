@@ -5,7 +5,6 @@ have run, so the next owner goes on from there.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from datetime import datetime
@@ -17,9 +16,8 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-from quorate.core import Clock, sleep
-
-log = logging.getLogger("quorate.registry")
+from quorate.core import Clock, current_log, sleep
+from quorate.registry.logs import LOGGER
 
 F = TypeVar("F", bound=Callable[..., Any])
 Missed = Literal["skip", "once", "all"]
@@ -283,8 +281,10 @@ async def run_job(
         time = (datetime.fromtimestamp(at, ZoneInfo(schedule.zone)),) if takes_time else ()
         try:
             await apart(partial(method, *time))
-        except Exception:
-            log.exception("the job %s has failed, and runs again at its next time", name)
+        except Exception as error:  # noqa: BLE001 -- whatever the user's job raises
+            current_log(LOGGER, name).error(
+                "the job %s has failed, and runs again at its next time", name, exc_info=error
+            )
         if kept and schedule.repeat:
             await memory.set_job_done(job, times.recorded)
 
@@ -304,7 +304,7 @@ async def _next_time(name: str, times: Timetable, clock: Clock) -> float:
     while (at := times.next(now := clock.wall())) > now:
         if not told and (behind_s := times.behind_s(now)):
             told = True
-            log.warning(
+            current_log(LOGGER, name).warning(
                 "the job %s has run for times that are %.0f s ahead of this node's clock. %s. Check the clocks of all nodes",
                 name,
                 behind_s,

@@ -33,7 +33,6 @@ without checkpoints.
 import asyncio
 import contextlib
 import dataclasses
-import logging
 import types
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import ContextVar
@@ -53,18 +52,18 @@ from quorate.core import (
     ProcessControl,
     Ref,
     call_method,
+    current_log,
     method_name,
 )
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
+from quorate.registry.logs import LOGGER
 from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
 from .reminders import Due, Reminder, Reminders, first_time
 from .schedule import Schedule, Work, apart, run_job, schedules_of
 from .versions import marked, upgraded
-
-log = logging.getLogger("quorate.registry")
 
 State = TypeVar("State")
 
@@ -323,6 +322,9 @@ class Singleton(GenServer, Generic[State]):
         """Begin to delete what an entity has in the state store."""
         return None
 
+    def _quorate_identity(self) -> tuple[object, int] | None:
+        return (self.name, self.fence) if self.fence else None
+
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
 
@@ -421,7 +423,7 @@ async def _remind(server: Singleton[Any], delivery: Due) -> None:
             method = server._quorate_methods[reminder.method]
             args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
         except (KeyError, DecodeError) as error:  # another version of the class may have set it
-            log.error(
+            current_log(LOGGER).error(
                 "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
             )
             return False

@@ -7,7 +7,6 @@ A removal is only a mark in that record. The owner stops the process, deletes al
 owner completes the removal if this one dies, and the name is free only when nothing is left.
 """
 
-import logging
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -38,8 +37,6 @@ from .partition import RETIRED, RETRY_S, SAVED, SOON_S, Left, Partition
 from .schedule import job_id
 from .singleton import Parked
 from .versions import Versioned
-
-log = logging.getLogger("quorate.registry")
 
 FIRST_DELAY_S = 0.1  # before a singleton is started again; it doubles each time ...
 CRASHED_DELAY_S, FAILED_DELAY_S = 5.0, 30.0  # ... up to these, after a crash and after a failure to start
@@ -92,7 +89,7 @@ class PartitionedSingleton(Activation):
             try:
                 result = await self.partition.write(guard, [put], [Get(path), Get(WANTS + self.key)])
             except StoreError as error:
-                log.info("cannot record the job %s of the singleton %r yet: %s", job, self.term, error)
+                self.log.info("cannot record the job %s of the singleton %r yet: %s", job, self.term, error)
                 await sleep(around.clock, RETRY_S)
                 continue
             if result.succeeded:
@@ -182,7 +179,9 @@ class SingletonPartition(Partition):
             try:
                 await work
             except (ClaimLost, StoreError, StaleFence, StateUnavailable) as error:
-                log.info("cannot look up or delete %s yet, will retry: %s", self.around.describe(key), error)
+                self.around.log(key, self.fence).info(
+                    "cannot look up or delete %s yet, will retry: %s", self.around.describe(key), error
+                )
                 await sleep(self.around.clock, RETRY_S if isinstance(error, StoreError) else STEADY_S)
             self._busy.discard(key)
             self.settle(key)
@@ -201,7 +200,7 @@ class SingletonPartition(Partition):
         if len(waiting) < HELD_LIMIT:
             waiting.append(message)
         else:
-            self.around.report("messages to %s were dropped, because too many wait", key)
+            self.around.report("messages to %s were dropped, because too many wait", key, self.fence)
             message.fail(
                 MailboxFull(
                     f"{HELD_LIMIT:,} messages wait for {self.around.describe(key)}; the call was not handled"
@@ -290,7 +289,9 @@ class SingletonPartition(Partition):
         failing.tries, failing.error = failing.tries + 1, text
         if text != before:
             trace = error if isinstance(error, Exception) else None
-            log.error("%s did not start: %s (it will be retried)", around.describe(key), text, exc_info=trace)
+            around.log(key, self.fence).error(
+                "%s did not start: %s (it will be retried)", around.describe(key), text, exc_info=trace
+            )
         record = StartFailure(around.node.name, text, failing.tries, failing.delay_s, failing.revision)
         self._record(Put(FAILURES + key, encode_failure(around.codec, record), around.session))
 

@@ -13,7 +13,6 @@ A loser exits only if it has no other available name, because it may be the winn
 
 import asyncio
 import heapq
-import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
@@ -37,14 +36,13 @@ from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.groups.group_machine import Row, Rows
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.local import local_cell
+from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
 from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim
 from .held import Held, report_lost
 from .registration import Entry, RegistrationRequest
-
-log = logging.getLogger("quorate.registry")
 
 SLICE = 1000  # names examined in one turn of the loop
 MERGES = 100  # that run concurrently on one node
@@ -340,9 +338,12 @@ class AvailableNames:
                 "the merge for %r has failed, and will be repeated: %s", asked.term, error
             )
             return False
-        except Exception:
-            log.exception(
-                "the merge for %r has raised, so the state of %s may be lost", asked.term, asked.pid
+        except Exception as error:  # noqa: BLE001 -- whatever the user's function raises
+            log_about(self._node, asked.term, pid=asked.pid).error(
+                "the merge for %r has raised, so the state of %s may be lost",
+                asked.term,
+                asked.pid,
+                exc_info=error,
             )
         return True
 

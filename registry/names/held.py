@@ -1,6 +1,5 @@
 """What the registry of a node keeps about the names of its own processes, and how it reports their loss."""
 
-import logging
 from collections.abc import Awaitable
 from contextvars import Context
 from dataclasses import dataclass
@@ -8,12 +7,11 @@ from inspect import isawaitable
 
 from quorate.core import ProcessNode
 from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
 from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim
 from .registration import RegistrationRequest
-
-log = logging.getLogger("quorate.registry")
 
 
 @dataclass(slots=True, eq=False)
@@ -32,7 +30,9 @@ def report_lost(
     """Do what `on_lost` says. If a callback raises, the process exits, because it may still act as the owner."""
 
     def failed(error: Exception) -> None:
-        log.error("on_lost for the name %r has raised, so %s exits", asked.term, asked.pid, exc_info=error)
+        log_about(node, asked.term, pid=asked.pid).error(
+            "on_lost for the name %r has raised, so %s exits", asked.term, asked.pid, exc_info=error
+        )
         node.exit(asked.pid, reason)
 
     async def finish(rest: Awaitable[object]) -> None:

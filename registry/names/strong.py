@@ -40,6 +40,7 @@ from quorate.core import (
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
 from quorate.registry.local import local_cell
+from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES
 from quorate.registry.session import session_id
 from quorate.registry.tasks import BackgroundTasks
@@ -379,7 +380,9 @@ class StrongNames(StrongReads):
         if self._is_dead_here(claim.pid):
             return
         if self._store.session.id == claim.session_id:
-            log.warning("the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence)
+            log_about(self._node, claim.name, claim.fence, claim.pid).warning(
+                "the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence
+            )
         report_lost(self._node, self._tasks, held.asked, ClaimLost(claim.name, claim.fence))
         if held.asked.on_lost == "regain":
             earlier = self._to_regain.get(key)
@@ -425,11 +428,15 @@ class StrongNames(StrongReads):
         except (NotLocal, StoreStopped):
             self._stop_regaining(key, held)
         except (EncodeError, TooLarge) as error:  # its metadata has changed since it was registered
-            log.error("cannot register the name %r again: %s", claim.name, error)
+            log_about(self._node, claim.name, claim.fence, claim.pid).error(
+                "cannot register the name %r again: %s", claim.name, error
+            )
             if self._stop_regaining(key, held):
                 self._node.exit(claim.pid, ClaimLost(claim.name, claim.fence))
         except QuorateError as error:
-            log.info("cannot register the name %r again yet, will retry: %s", claim.name, error)
+            log_about(self._node, claim.name, claim.fence, claim.pid).info(
+                "cannot register the name %r again yet, will retry: %s", claim.name, error
+            )
             return False
         return True
 

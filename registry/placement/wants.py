@@ -1,6 +1,5 @@
 """Which singletons and partitions the cluster has to run: the records that say so in the store."""
 
-import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -20,6 +19,7 @@ from quorate.consensus import (
 )
 from quorate.core import DecodeError, ProcessNode, sleep, timeout
 from quorate.registry.errors import NameTaken, NotASingleton, SingletonConflict, SingletonError
+from quorate.registry.logs import log_about
 from quorate.registry.names.registration import decode_entry, term_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
@@ -41,8 +41,6 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
-
-log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -85,7 +83,9 @@ class Wants:
         item = await self._create(key, want, timeout_s)
         if item is None:
             if not self.is_exported(want.kind):
-                log.warning("no node exports %s, so the singleton %r waits until one does", want.kind, term)
+                log_about(self._node, term, kind=want.kind).warning(
+                    "no node exports %s, so the singleton %r waits until one does", want.kind, term
+                )
             return want
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
@@ -288,7 +288,9 @@ class Wants:
                 await self._add_partition(name, None)
                 return
             except StoreError as error:
-                log.info("cannot start the partition %r yet, will retry: %s", decode_name(name), error)
+                log_about(self._node, decode_name(name)).info(
+                    "cannot start the partition %r yet, will retry: %s", decode_name(name), error
+                )
                 await sleep(self._clock, RETRY_S)
 
     async def _add_partition(self, name: bytes, timeout_s: float | None) -> None:

@@ -8,7 +8,6 @@ owner is still working on it.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from inspect import isfunction
 from itertools import islice
@@ -40,6 +39,7 @@ from quorate.core import (
 )
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import DoesNotStart
+from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from quorate.registry.records.members import Member
@@ -50,8 +50,6 @@ from .lost_links import LostLinks
 from .messages import ENTITY, MESSAGE, Call, CallAnswer, Plain, decode_answer, pack_content
 from .route_machine import HELD_LIMIT, Effect, Fail, Failure, Phase, Route, RoutedMessage, Send, SendFlush
 from .transport import SingletonTransport
-
-log = logging.getLogger("quorate.registry")
 
 UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or a link
 AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover, thousands may be unsettled
@@ -354,7 +352,7 @@ class SingletonProxy:
             for effect in effects
         )
         if unsent:
-            log.warning(
+            log_about(self.router.node, self.term).warning(
                 "%s is stopping: %d messages to the singleton %r were not sent",
                 self.router.node.name,
                 unsent,
@@ -370,7 +368,7 @@ class SingletonProxy:
         try:
             transport.send(effect.owner.host, self.name, Envelope(transport.pid, effect.owner.fence, message))
         except (EncodeError, TooLarge) as error:
-            log.error(
+            log_about(self.router.node, self.term, effect.owner.fence).error(
                 "a message to the singleton %r was not sent to %s: %s",
                 self.term,
                 effect.owner.host.node,

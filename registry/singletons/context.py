@@ -8,11 +8,12 @@ from itertools import islice
 from typing import Any
 
 from quorate.consensus import Store, StoreError
-from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, TooLarge
+from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.registry.backlog import Backlog
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
 from quorate.registry.entities.versions import Versioned
+from quorate.registry.logs import log_about
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import decode_name
@@ -94,7 +95,7 @@ class HostContext:
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         node.exports.export(Versioned, "quorate.Versioned")
         self._sessions: asyncio.Task[set[str] | None] | None = None
-        self._reports: dict[str, dict[bytes, None]] = {}  # names, by the log line that will list them
+        self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
 
@@ -146,7 +147,7 @@ class HostContext:
         try:
             self.transport.send(to, name, item)
         except (EncodeError, TooLarge) as error:
-            log.error(
+            log_about(self.node, decode_name(name)).error(
                 "a message about the singleton %r cannot be sent to %s: %s", decode_name(name), to, error
             )
 
@@ -198,17 +199,19 @@ class HostContext:
     def later(self, delay_s: float, act: Callable[..., object], *args: object) -> None:
         self.clock.call_later(delay_s, self.transport.submit, act, *args)
 
-    def report(self, text: str, name: bytes, level: int = logging.WARNING) -> None:
+    def report(self, text: str, name: bytes, fence: int, level: int = logging.WARNING) -> None:
         """Log `text % singletons`: one line for all singletons for which this is called within `REPORT_S`."""
         names = self._reports.get(text)
         if names is None:
             names = self._reports[text] = {}
             self.later(REPORT_S, self._reported, text, level)
-        names[name] = None
+        names[name] = fence
 
     def _reported(self, text: str, level: int) -> None:
         names = self._reports.pop(text)
-        log.log(level, text, some_singletons(names, 3))
+        name, fence = next(iter(names.items()))
+        subject = Subject(self.node.name, *((decode_name(name), fence) if len(names) == 1 else ()))
+        log.log(level, text, some_singletons(names, 3), extra=subject.fields())
 
 
 def some_singletons(names: Collection[bytes], limit: int) -> str:

@@ -23,8 +23,9 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.consensus import Put, StoreError, unchanged
-from quorate.core import DecodeError, NoProcess, Pid, Request, timeout
+from quorate.core import DecodeError, NoProcess, Pid, Request, Subject, timeout
 from quorate.registry.entities.singleton import Parked, Singleton
+from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, decode_name
 from quorate.registry.records.parking import ParkedState
@@ -172,7 +173,7 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
         except TimeoutError:
             wait_s = min(MAX_WAIT_S, wait_s * 2)  # its node may be busy with thousands of such requests
     if runner.gate(instance)():
-        log.warning(
+        runner.log.warning(
             "the singleton %r starts without the state that it may have left on %s (fence %d), because that node "
             "does not respond",
             runner.term,
@@ -228,9 +229,7 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
         base = offer.shared
     instance.check_use()
     if base != offer.state and instance.began == missing.base and not _must_merge(runner, offer, missing):
-        runner.host.report(
-            f"restarting %s with the state that was left on {offer.node}", runner.name, logging.INFO
-        )
+        runner.report(f"restarting %s with the state that was left on {offer.node}", logging.INFO)
         runner.found, instance.restarts = offer, True
         runner.host.node.kernel.stop_process(instance.pid, MOVED)
         return
@@ -242,7 +241,7 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
         state = runner.host.decode_state(offer.state)
         common = None if base is None else runner.host.decode_state(base)
     except DecodeError as error:
-        log.error(
+        runner.log.error(
             "the state that the singleton %r left on %s cannot be decoded here: %s",
             runner.term,
             offer.node,
@@ -398,7 +397,9 @@ class Offers:
         try:
             return decode_history(host.codec, host.store.peek(HISTORIES + name).value)
         except DecodeError as error:
-            log.error("cannot decode the history of the singleton %r: %s", decode_name(name), error)
+            log_about(self._host.node, decode_name(name)).error(
+                "cannot decode the history of the singleton %r: %s", decode_name(name), error
+            )
             return None
 
     def asked(self, name: bytes, ask: ParkedStateRequest) -> None:
@@ -520,7 +521,7 @@ class Offers:
         """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
         transport, size = self._host.transport, len(parked.data)
         if to != self._host.pid and size > STATE_BYTES:
-            log.error(
+            log_about(self._host.node, decode_name(parked.name), parked.fence).error(
                 "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
                 "It is kept here until the singleton runs on this node again.",
                 decode_name(parked.name),
@@ -550,6 +551,7 @@ class Offers:
         return True
 
     async def _set_aside(self, parked: ParkedState, why: str) -> None:
+        fields = Subject(self._host.node.name, decode_name(parked.name), parked.fence).fields()
         try:
             where = await self._host.parking.set_aside(parked)
         except OSError as error:
@@ -558,6 +560,7 @@ class Offers:
                 decode_name(parked.name),
                 parked.fence,
                 error,
+                extra=fields,
             )
             again_at = self._host.now() + MAX_DELAY_S
             self._host.transport.submit(self._schedule, parked.name, again_at, MAX_DELAY_S)
@@ -571,4 +574,5 @@ class Offers:
             f"It is kept in {where}"
             if where
             else f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}",
+            extra=fields,
         )

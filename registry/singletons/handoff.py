@@ -23,7 +23,7 @@ from dataclasses import replace
 from functools import partial
 
 from quorate.consensus import OutcomeUnknown, StoreError
-from quorate.core import CalleeExited, DecodeError, EncodeError, Request, safe_repr, sleep, timeout
+from quorate.core import CalleeExited, DecodeError, EncodeError, Request, Subject, safe_repr, sleep, timeout
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import begin
 from quorate.registry.entities.versions import require_readable, version_of
@@ -86,7 +86,7 @@ def _may_link(runner: RunnerBase) -> bool:
     runner.host.transport.reachable(target)  # if the target has refused, ask again for the next attempt
     before, runner.cannot_move = runner.cannot_move, str(forbidden)
     if before != runner.cannot_move:
-        log.warning("the singleton %r stays on %s: %s", runner.term, node.name, forbidden)
+        runner.log.warning("the singleton %r stays on %s: %s", runner.term, node.name, forbidden)
     return False
 
 
@@ -96,11 +96,11 @@ def _may_move(runner: RunnerBase, size: int) -> bool:
     if size > STATE_BYTES:
         runner.cannot_move = f"its state of {size} bytes is over the limit of {STATE_BYTES}; make it smaller"
         if before is None:
-            log.error(
+            runner.log.error(
                 "the singleton %r stays on %s: %s", runner.term, runner.host.node.name, runner.cannot_move
             )
     elif size > LARGE_BYTES:
-        log.warning(
+        runner.log.warning(
             "the state of the singleton %r has %d bytes, which blocks a node's event loop while it is encoded or "
             "decoded. Above %d bytes, the singleton cannot move to another node.",
             runner.term,
@@ -120,7 +120,7 @@ async def take_state(runner: RunnerBase, instance: Instance, phase: Phase) -> bo
         async with timeout(runner.host.clock, limit_s):
             await turn.acquire()
     except TimeoutError:
-        log.warning(
+        runner.log.warning(
             "the singleton %r did not take its state back within %g s, so its process is killed",
             runner.term,
             limit_s,
@@ -150,7 +150,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
             left = await instance.unfinished(host.clock, runner.patience_s) if breaks else ""
             held = breaks and not left
             if left and wanted():
-                log.warning(
+                runner.log.warning(
                     "the singleton %r still has %s in progress after %g s, so they are cancelled",
                     runner.term,
                     left,
@@ -162,7 +162,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
     if not wanted():
         return False  # the move was called off meanwhile, see `resume`
     if not held:
-        log.warning(
+        runner.log.warning(
             "the singleton %r did not finish a message or a job within %g s, so it was not handed over",
             runner.term,
             runner.patience_s(),
@@ -177,7 +177,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
     except CalleeExited:
         return False
     except Exception as error:
-        log.error(
+        runner.log.error(
             "hand_over of the singleton %r failed, so its process is stopped", runner.term, exc_info=error
         )
         host.node.kernel.stop_process(control.pid, error)
@@ -186,7 +186,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
     try:
         instance.encoded = handed.encoded()
     except EncodeError as error:
-        log.error(
+        runner.log.error(
             "the singleton %r was not handed over, because its state cannot be encoded: %s",
             runner.term,
             error,
@@ -222,13 +222,14 @@ def _not_encodable(runner: RunnerBase, instance: Instance, attempt: int, error: 
 
 
 def log_lost_state(runner: RunnerBase, instance: Instance, error: Exception, state: object) -> None:
-    """The last resort: log the state itself."""
+    """The last resort: log the state itself. So this record is never summarised."""
     log.error(
         "the state of the singleton %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
         runner.term,
         instance.fence,
         safe_repr(error),
         state,
+        extra=Subject(runner.host.node.name, runner.term, instance.fence, instance.pid).fields(),
     )
 
 
@@ -278,7 +279,7 @@ def receive(runner: RunnerBase, transfer: StateTransfer) -> None:
             require_readable(host.runnable(want.kind) if want else None, version_of(state))
             runner.prepared = transfer, state
         except DecodeError as error:
-            log.error(
+            runner.log.error(
                 "the singleton %r stays on %s, because its state cannot be decoded here: %s",
                 runner.term,
                 transfer.host.node,
@@ -303,7 +304,7 @@ async def commit(runner: RunnerBase, effect: o.Commit) -> None:
             instance, effect.target, effect.target_session, effect.attempt
         )
     except StoreError as error:
-        log.info(
+        runner.log.info(
             "the move of the singleton %r to %s failed, or is not confirmed: %s",
             runner.term,
             effect.target.node,
@@ -329,7 +330,7 @@ async def _write_large(runner: RunnerBase, instance: Instance) -> None:
             async with timeout(runner.host.clock, limit_s):
                 await runner.host.parking.written()
         except TimeoutError:
-            log.warning(
+            runner.log.warning(
                 "the singleton %r moves before its state is on this node's disk, which did not take it within %g s",
                 runner.term,
                 limit_s,
@@ -343,7 +344,9 @@ async def reclaim(runner: RunnerBase, effect: o.Reclaim) -> None:
     try:
         own, revision = await runner.records.reclaim(instance, effect.session)
     except StoreError as error:
-        log.info("it is not known yet whether the singleton %r has moved, will retry: %s", runner.term, error)
+        runner.log.info(
+            "it is not known yet whether the singleton %r has moved, will retry: %s", runner.term, error
+        )
         runner.send_message(runner.machine.reclaim_failed, effect.fence)
         return
     runner.send_message(runner.machine.reclaimed, own, revision)
@@ -395,6 +398,10 @@ def depart(runner: RunnerBase, effect: o.Depart) -> None:
     host, instance = runner.host, runner.instance
     assert instance is not None
     unbegun = last_messages(runner, instance)
+    runner.log.debug(
+        "the singleton %r has moved to %s with fence %d", runner.term, effect.to.host.node, effect.to.fence
+    )
+    runner.report(f"{host.node.name} has moved %s to {effect.to.host.node}", logging.INFO)
     runner.instance = None
     runner.routers = {
         router: None for router in runner.delivery.senders() if host.transport.reachable(router)
@@ -405,10 +412,6 @@ def depart(runner: RunnerBase, effect: o.Depart) -> None:
     if instance.to_keep is not None:  # until the new owner has it on disk
         host.given[runner.name] = instance.fence
         runner.settle_state(instance, runner.keep(instance.to_keep))
-    log.debug(
-        "the singleton %r has moved to %s with fence %d", runner.term, effect.to.host.node, effect.to.fence
-    )
-    host.report(f"{host.node.name} has moved %s to {effect.to.host.node}", runner.name, logging.INFO)
     host.moved.add(runner.name)
     if instance.pid is not None:
         host.node.kernel.stop_process(instance.pid, MOVED)

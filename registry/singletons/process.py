@@ -30,8 +30,6 @@ from .instance import Instance, held_by
 from .ownership_machine import Phase
 from .runner_base import Handled, RunnerBase
 
-log = logging.getLogger("quorate.registry")
-
 
 async def start(runner: RunnerBase, instance: Instance) -> None:
     """Start the process, and have it take over the newest state that is available."""
@@ -169,7 +167,7 @@ def _log_failure(runner: RunnerBase, instance: Instance, error: Exception) -> No
     if not new and runner.failed < runner.log_try:
         return
     runner.log_try = 2 * runner.failed
-    log.error(
+    runner.log.error(
         "the singleton %r did not start (fence %d): %s (attempt %d; it will be retried)",
         runner.term,
         instance.fence,
@@ -184,8 +182,8 @@ def _started(runner: RunnerBase, instance: Instance) -> None:
         return
     host = runner.host
     runner.prepared = None
-    log.debug("the singleton %r runs here with fence %d", runner.term, instance.fence)
-    host.report(f"{host.node.name} runs %s", runner.name, logging.INFO)
+    runner.log.debug("the singleton %r runs here with fence %d", runner.term, instance.fence)
+    runner.report(f"{host.node.name} runs %s", logging.INFO)
     failed = runner.failed or runner.name in host.directory.failures
     if failed and instance.server is not None and instance.server._quorate_runs:  # that may fail again
         host.clock.call_later(STEADY_S, host.transport.submit, _started_well, runner, instance)

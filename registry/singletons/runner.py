@@ -5,7 +5,6 @@ messages go. This class passes events to them and carries out their decisions. A
 time, through `SingletonTransport.submit`; coroutines report their results in the same way.
 """
 
-import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
@@ -30,8 +29,6 @@ from . import ownership_machine as o
 from .instance import Instance
 from .ownership_machine import Phase
 from .runner_base import RunnerBase
-
-log = logging.getLogger("quorate.registry")
 
 
 class SingletonRunner(RunnerBase):
@@ -115,7 +112,7 @@ class SingletonRunner(RunnerBase):
         limit_s = self.patience_s()
         await sleep(self.host.clock, limit_s)
         if self.is_current(instance) and not self.machine.started and instance.pid is not None and wanted():
-            log.warning(
+            self.log.warning(
                 "the singleton %r did not start within %g s, so its process is killed", self.term, limit_s
             )
             self.host.node.kernel.stop_process(instance.pid, "kill")
@@ -165,7 +162,7 @@ class SingletonRunner(RunnerBase):
         try:
             own, revision = await self.records.acquire(effect.session, effect.assigned_revision)
         except StoreError as error:
-            log.info("cannot become the owner of the singleton %r yet, will retry: %s", self.term, error)
+            self.log.info("cannot become the owner of the singleton %r yet, will retry: %s", self.term, error)
             self.send_message(self.machine.acquire_failed, effect.op)
             return
         self.send_message(self.machine.acquired, effect.op, own, revision)
@@ -193,7 +190,7 @@ class SingletonRunner(RunnerBase):
                 effect.fence, self.machine.session, parked=parked, listed=listed, failure=failure
             )
         except StoreError as error:
-            log.info("cannot release the singleton %r yet, will retry: %s", self.term, error)
+            self.log.info("cannot release the singleton %r yet, will retry: %s", self.term, error)
             self.send_message(self.machine.release_failed, effect.op)
             return
         self.send_message(self.machine.released, effect.op, own, revision)
@@ -208,7 +205,7 @@ class SingletonRunner(RunnerBase):
         directory, retry_s = self.host.directory, self.machine.retry_s(self.host.now())
         failure = directory.next_failure(self.name, self.host.pid, self.error, self.failed, retry_s)
         if directory.has_failed(self.name, failure) and not directory.has_failed(self.name):
-            self.host.report("%s started on no node for a long time; see `quorate singletons`", self.name)
+            self.report("%s started on no node for a long time; see `quorate singletons`")
         return failure
 
     def accept(self, effect: d.Accept) -> None:
@@ -241,7 +238,7 @@ class SingletonRunner(RunnerBase):
         try:
             self.host.transport.send(effect.to, self.name, item)
         except (EncodeError, TooLarge) as error:
-            log.error(
+            self.log.error(
                 "a message to the singleton %r was not forwarded to %s: %s", self.term, effect.to, error
             )
             if isinstance(item, Envelope) and item.message.call:

@@ -12,12 +12,13 @@ from functools import partial
 from typing import Any
 
 from quorate.consensus import StoreError
-from quorate.core import NoProcess, Pid, Ref, Request, encode_value, sleep
+from quorate.core import NoProcess, Pid, Ref, Request, SubjectLogger, encode_value, sleep
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.reminders import Due, Reminders
 from quorate.registry.entities.schedule import job_id
 from quorate.registry.entities.singleton import Parked
 from quorate.registry.errors import ClaimLost, Removed
+from quorate.registry.logs import log_about
 from quorate.registry.records.keys import PartitionName, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_checkpoint
@@ -37,8 +38,6 @@ from .context import HostContext
 from .instance import Instance
 from .owner_store import OwnerStore, revision_of
 from .ownership_machine import Ownership
-
-log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
 WRITE_AGAIN_S = 5.0  # after the disk has failed
@@ -101,6 +100,21 @@ class RunnerBase:
         """What is known of the messages to this singleton, and of all links that were lost."""
         self.report_lost_links()
         return self._delivery
+
+    @property
+    def fence(self) -> int:
+        """That of the present ownership; 0 if there is none."""
+        return self.machine.fence if self.instance is None else self.instance.fence
+
+    @property
+    def log(self) -> SubjectLogger:
+        """The logger for records about this singleton."""
+        want, pid = self.host.directory.wants.get(self.name), self.instance and self.instance.pid
+        return log_about(self.host.node, self.term, self.fence, pid, kind=want and want.kind)
+
+    def report(self, text: str, level: int = logging.WARNING) -> None:
+        """See `HostContext.report`."""
+        self.host.report(text, self.name, self.fence, level)
 
     def report_lost_links(self) -> None:
         """See `LostLinks`."""
@@ -177,7 +191,9 @@ class RunnerBase:
                 await write()
                 return
             except StoreError as error:
-                log.info("cannot write a record of the singleton %r yet, will retry: %s", self.term, error)
+                self.log.info(
+                    "cannot write a record of the singleton %r yet, will retry: %s", self.term, error
+                )
                 await sleep(self.host.clock, RETRY_S)
 
     async def keep(self, parked: ParkedState) -> bool:
@@ -300,10 +316,7 @@ class RunnerBase:
 
     def dropped(self, parked: Parked[Any]) -> None:
         """The singleton does not use the state of an earlier owner."""
-        self.host.report(
-            f"%s dropped the state that was parked on {parked.node}; define reconcile() to merge it",
-            self.name,
-        )
+        self.report(f"%s dropped the state that was parked on {parked.node}; define reconcile() to merge it")
 
     def job_done(self, job: str) -> float | None:
         """See `Memory`."""
@@ -319,7 +332,7 @@ class RunnerBase:
                 await self.records.save_job(instance, job, until, kept)
                 return
             except StoreError as error:
-                log.info("cannot record the job %s of the singleton %r yet: %s", job, self.term, error)
+                self.log.info("cannot record the job %s of the singleton %r yet: %s", job, self.term, error)
                 await sleep(self.host.clock, RETRY_S)
         raise ClaimLost(self.term, self.machine.fence)
 

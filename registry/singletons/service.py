@@ -30,6 +30,7 @@ from quorate.core import ConfigError, DecodeError, Disk, Pid, ProcessNode, Ref, 
 from quorate.registry.entities.pacer import while_falling
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
+from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.placement.controller import Controller
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
@@ -177,7 +178,7 @@ class Singletons:
             except StoreError:
                 await sleep(self._clock, RETRY_S)
             except RegistryError as error:
-                log.error("%r does not run: %s", name.key, error)
+                log_about(self._node, name.key).error("%r does not run: %s", name.key, error)
                 return
             else:
                 return

@@ -13,6 +13,7 @@ from contextlib import suppress
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, DecodeError, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import OwnerRecord
 
@@ -85,7 +86,7 @@ async def _keep_state(runner: RunnerBase, instance: Instance) -> None:
             handoff.log_lost_state(runner, instance, error, state)
             return
     if await runner.keep_own(instance, encoded):
-        runner.host.report(PARKED, runner.name)
+        runner.report(PARKED)
 
 
 def _parked(runner: RunnerBase, instance: Instance) -> None:
@@ -116,14 +117,12 @@ async def retire(runner: RunnerBase, effect: o.Retire) -> None:
         given_up.set_result(False)
         if runner.host.parking.get(runner.name, instance.fence) is not None:
             why = str(error).replace("%", "%%")
-            runner.host.report(
-                f"the store did not take the state of %s, so it is parked here: {why}", runner.name
-            )
+            runner.report(f"the store did not take the state of %s, so it is parked here: {why}")
         runner.host.node.kernel.stop_process(instance.control.pid, MOVED)
         return
     given_up.set_result(succeeded)
     if not succeeded and await runner.keep_own(instance, instance.encoded):
-        runner.host.report("the ownership of %s had already ended, so its state is parked here", runner.name)
+        runner.report("the ownership of %s had already ended, so its state is parked here")
     runner.host.transport.submit(_retired, runner, instance, own, revision)
 
 
@@ -207,7 +206,9 @@ async def _save_latest(host: HostContext, name: bytes) -> None:
             if await records.save_parked(parked):
                 host.parking.remove(name, parked.fence)
         except (StoreError, DecodeError) as error:
-            log.info("cannot save the state of the singleton %r yet: %s", decode_name(name), error)
+            log_about(host.node, decode_name(name)).info(
+                "cannot save the state of the singleton %r yet: %s", decode_name(name), error
+            )
 
 
 def report_unsaved(host: HostContext) -> None:

@@ -15,7 +15,7 @@ from math import inf
 from typing import Any, Generic, TypeVar
 
 from quorate.consensus import Get, KeyValue, Put, Store, unchanged
-from quorate.core import Clock, TooLarge, pack, sleep, timeout, unpack
+from quorate.core import Clock, Subject, TooLarge, pack, sleep, timeout, unpack
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
@@ -95,6 +95,7 @@ class Stores:
                 "cannot read or write the stored state of %r, and perhaps of others; will retry: %s",
                 decode_name(name),
                 _text(error),
+                extra=Subject(None, decode_name(name)).fields(),
             )
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import islice
 
 from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, present, unchanged
-from quorate.core import sleep, timeout
+from quorate.core import Subject, sleep, timeout
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
@@ -91,7 +91,12 @@ class Sweeper:
                     async with timeout(self._stores.clock, ATTEMPT_S):
                         await self._delete(name)
                 except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-                    log.info("cannot delete the state of %r yet, will retry: %r", decode_name(name), error)
+                    log.info(
+                        "cannot delete the state of %r yet, will retry: %r",
+                        decode_name(name),
+                        error,
+                        extra=Subject(None, decode_name(name)).fields(),
+                    )
                     self._names[name], failed = None, True
             if failed:
                 await sleep(self._stores.clock, RETRY_S)
