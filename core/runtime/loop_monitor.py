@@ -1,4 +1,7 @@
-"""Detects when the event loop is blocked, and by which code."""
+"""Detects when the event loop is blocked, and by which code.
+
+The scheduler reports processes, with the stacks that the monitor has seen. `BlockReporter` reports all other tasks and callbacks.
+"""
 
 import asyncio
 import gc
@@ -6,15 +9,24 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextvars import Context
+from dataclasses import dataclass
 from types import CodeType, FrameType
+from weakref import WeakKeyDictionary
 
 from .ports import Clock
+from .safe_logger import LimitedLogger
 
 STACK_FRAMES_LIMIT = 30  # in a report
 COLLECTIONS_LIMIT = 16
 LATE_LIMIT = 16  # late checks that are remembered
 TICK_LEAST_S = 0.005  # a thread cannot run more often while another one computes (`sys.getswitchinterval`)
+STEPS = ("Scheduler._turn", "TaskDriver._step", "InlineServerCell.call_inline", "StatemCell.call_inline")
+"""The functions that run a step of a process, and report it if it is slow."""
+
+# Until when blocks were reported. Each node of a loop has a monitor, and all of them see the same block.
+_REPORTED: WeakKeyDictionary[asyncio.AbstractEventLoop, float] = WeakKeyDictionary()
 
 
 class RealLoopMonitor:
@@ -38,6 +50,8 @@ class RealLoopMonitor:
         self._stopped = threading.Event()
         self._collection_began = 0.0
         self._collections: tuple[tuple[float, float], ...] = ()  # start and end of the latest ones
+        self._blocks = BlockReporter(clock, slow_s, self._tick_s, self.gc_time_s)
+        self._loop.call_soon(self._answer, context=Context())
         gc.callbacks.append(self._collecting)
         threading.Thread(target=self._watch, name="quorate-loop-watch", daemon=True).start()
 
@@ -48,10 +62,7 @@ class RealLoopMonitor:
         seen = self._seen
         if seen is None or seen[0] < began:
             return None
-        places = [
-            traceback.FrameSummary(code.co_filename, line, code.co_name) for code, line in reversed(seen[1])
-        ]
-        return "".join(traceback.StackSummary.from_list(places).format())
+        return _format(seen[1])
 
     def gc_time_s(self, began: float) -> float:
         return sum(end - max(began, begin) for begin, end in self._collections if end > began)
@@ -76,7 +87,7 @@ class RealLoopMonitor:
             self._look(at_stack=self._is_late())
             self._alive.clear()
             try:
-                self._loop.call_soon_threadsafe(self._alive.set)
+                self._loop.call_soon_threadsafe(self._answer, context=Context())
             except RuntimeError:  # the loop was closed before its node
                 self.stop()
                 return
@@ -85,6 +96,11 @@ class RealLoopMonitor:
                     return
                 self._look(at_stack=True)  # each time, as several processes may block the loop in one turn
             self._look()  # so that the next interval is one tick long
+
+    def _answer(self) -> None:
+        self._alive.set()
+        if not self._stopped.is_set():
+            self._blocks.loop_turned()
 
     def _is_late(self) -> bool:
         return self._clock.monotonic() - self.tick > 2 * self._tick_s
@@ -96,11 +112,125 @@ class RealLoopMonitor:
         # Another thread had the interpreter lock, another program had the CPU, or this program was suspended.
         if idle:
             self._late = (*self._late[1 - LATE_LIMIT :], (self.tick, now))
-        self._computed = computed
-        frame = sys._current_frames().get(self._watched) if at_stack and not idle else None
-        if frame is not None:
+        frame = None if idle else sys._current_frames().get(self._watched)
+        if frame is not None and at_stack:
             self._seen = (now, _own_frames(frame))
+        self._blocks.sample(frame, self.tick, now, computed - self._computed if late else 0.0)
+        self._computed = computed
         self.tick = now  # last, because code that sees a new tick then reads the stack
+
+
+@dataclass(slots=True)
+class _Block:
+    """The time for which one step of a task, or one callback, was seen to run."""
+
+    began: float
+    waited_s: float  # see `_run_queue_s`
+    task: "asyncio.Task[object] | None"
+    seconds: float = 0.0
+    stack: tuple[tuple[CodeType, int], ...] = ()
+
+
+class BlockReporter:
+    """Reports a task or callback that blocks the loop and is no process. Create it on the loop.
+
+    Only the time between two samples counts that show the same call, with no turn of the loop in between. So a loop that is busy
+    with many short callbacks blames none. Neither does time count in which the program was paused, waited for a CPU (on Linux),
+    collected garbage, or ran a slow step of a process.
+    """
+
+    def __init__(
+        self, clock: Clock, slow_s: float, tick_s: float, gc_time_s: Callable[[float], float]
+    ) -> None:
+        self._clock = clock
+        self._slow_s = slow_s
+        self._tick_s = tick_s
+        self._gc_time_s = gc_time_s
+        self._log = LimitedLogger("quorate.process", clock)
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_native_id()
+        self._lock = threading.Lock()
+        self._depth = sys.maxsize  # the number of frames that run the loop, below each callback
+        self._last: tuple[FrameType, FrameType | None] | None = None  # the callback, and the step in it
+        self._block: _Block | None = None  # that of `_last`
+        self._longest: _Block | None = None
+        self._marker: asyncio.TimerHandle | None = None  # runs if the loop turns while no check comes
+
+    def sample(self, frame: FrameType | None, before: float, now: float, unseen_s: float) -> None:
+        """Called by the monitor's thread, with the loop's innermost frame; None if the program was paused since `before`.
+
+        If this check is late, `unseen_s` is the CPU time of the loop since then.
+        """
+        frames: list[FrameType] = []
+        while frame is not None:
+            frames.append(frame)
+            frame = frame.f_back
+        with self._lock:
+            frames = frames[: max(0, len(frames) - self._depth)]
+            step = next((one for one in frames if one.f_code.co_qualname in STEPS), None)
+            last, self._last = self._last, (frames[-1], step) if frames else None
+            if last is not None and frames and last[0] is frames[-1]:
+                seconds = now - before if step is None or step is not last[1] else 0.0
+            else:
+                self._block = None
+                # Code that holds the interpreter lock is seen only once, at its end.
+                held = frames and step is None and self._marker is not None
+                seconds = unseen_s - self._tick_s if held else 0.0
+            if seconds > 0:
+                self._count(frames, now, seconds)
+
+    def _count(self, frames: list[FrameType], now: float, seconds: float) -> None:
+        stack = tuple((one.f_code, one.f_lineno) for one in frames[:STACK_FRAMES_LIMIT])
+        if self._block is None:
+            task = asyncio.current_task(self._loop)
+            self._block = _Block(now - seconds, _run_queue_s(self._thread), task)
+        self._block.seconds += seconds
+        if seconds >= self._tick_s / 2 or not self._block.stack:
+            self._block.stack = stack
+        if self._longest is None or self._block.seconds > self._longest.seconds:
+            self._longest = self._block
+
+    def loop_turned(self) -> None:
+        """Called by the callback with which the loop answers a check."""
+        with self._lock:
+            block, self._longest, self._block, self._last = self._longest, None, None, None
+            self._depth = sum(1 for _ in traceback.walk_stack(sys._getframe(2)))
+        if self._marker is not None:
+            self._marker.cancel()
+        self._marker = self._loop.call_later(2 * self._tick_s, self._unmark)
+        if block is not None and block.began >= _REPORTED.get(self._loop, 0.0):
+            excused_s = self._gc_time_s(block.began) + _run_queue_s(self._thread) - block.waited_s
+            if block.seconds - excused_s > self._slow_s:
+                _REPORTED[self._loop] = self._clock.monotonic()
+                self._report(block, block.seconds - excused_s)
+
+    def _unmark(self) -> None:
+        self._marker = None
+
+    def _report(self, block: _Block, seconds: float) -> None:
+        who = "a callback" if block.task is None else f"the task {block.task.get_name()!r}"
+        stack = _format(block.stack)
+        self._log.warning(
+            "%s blocked the event loop for at least %.3f s. Use `await asyncio.to_thread(...)` for blocking work. Stack:\n%s",
+            who,
+            seconds,
+            stack,
+            extra={"quorate": {"event": "slow", "who": who, "seconds": seconds, "stack": stack}},
+        )
+
+
+def _run_queue_s(thread: int) -> float:
+    """For how long a thread has waited for a CPU in all. 0 where the system does not say."""
+    try:
+        with open(f"/proc/self/task/{thread}/schedstat", "rb") as file:
+            return int(file.read().split()[1]) / 1e9
+    except (OSError, IndexError, ValueError):
+        return 0.0
+
+
+def _format(frames: Sequence[tuple[CodeType, int]]) -> str:
+    places = [traceback.FrameSummary(code.co_filename, line, code.co_name) for code, line in reversed(frames)]
+    return "".join(traceback.StackSummary.from_list(places).format())
 
 
 def _own_time_source(clock: Clock) -> Callable[[], float]:
