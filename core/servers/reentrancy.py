@@ -72,8 +72,6 @@ class ReentrantCall(CallContext):
     def process(self) -> Pid:
         return self.cell.pid
 
-    pid = process
-
     def start(self, steps: Steps, context: Any) -> None:
         self.driver = _Beginning(self.cell.kernel.scheduler, self, steps, context, self.cell.label)
 

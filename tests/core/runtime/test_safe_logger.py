@@ -1,0 +1,61 @@
+"""Summaries of records about many names."""
+
+import logging
+
+import pytest
+
+from quorate.core import Subject
+from quorate.core.runtime.safe_logger import NAMES_LIMIT, Summaries
+from quorate.jepsen_like import Simulation, simulate
+from tests.support import ManualClock
+
+
+def fail(summaries: Summaries, name: object, error: Exception | None = None, kind: str = "") -> None:
+    summaries.about("quorate.registry", Subject("a", name), kind).error("%s failed", name, exc_info=error)
+
+
+def test_a_series_has_one_record_in_full_and_ever_rarer_summaries(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with Simulation(nodes=1, start=False) as sim:
+            summaries = Summaries(sim.clock)
+            for number in range(28):
+                fail(summaries, number)
+                await sim.run_for(0.24)
+            await sim.run_for(10)
+            fail(summaries, "later")
+
+    simulate(main)
+    assert caplog.messages == [
+        "0 failed",
+        "4 more (1, 2, 3, ...) like this: 0 failed",
+        "8 more (5, 6, 7, ...) like this: 0 failed",
+        "15 more (13, 14, 15, ...) like this: 0 failed",
+        "later failed",
+    ]
+
+
+def test_other_errors_other_kinds_and_the_same_name_are_not_summarised(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    summaries = Summaries(ManualClock())
+    fail(summaries, "a", KeyError())
+    fail(summaries, "a", KeyError())
+    fail(summaries, "b", OSError())
+    fail(summaries, "c", KeyError(), "another class")
+    fail(summaries, None, KeyError())
+    assert len(caplog.records) == 5
+
+
+def test_summarised_records_are_written_at_debug_and_their_names_are_limited(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    summaries = Summaries(ManualClock())
+    for number in range(NAMES_LIMIT + 2):
+        fail(summaries, number)
+    summaries.flush()
+    first, *rest, summary = caplog.records
+    assert (first.levelname, first.filename, summary.levelname) == ("ERROR", "test_safe_logger.py", "ERROR")
+    assert [record.levelname for record in rest] == ["DEBUG"] * (NAMES_LIMIT + 1)
+    facts = vars(summary)["quorate"]
+    assert (facts["count"], len(facts["names"])) == (NAMES_LIMIT + 1, NAMES_LIMIT)
