@@ -94,6 +94,7 @@ from .runtime.safe_logger import Subject, SubjectLogger
 from .runtime.slices import SLICE_S, URGENT, fair_share
 from .runtime.timers import MessageTimer, sleep, timeout
 from .scheduling.call_context import current_sender
+from .scheduling.tracing import Tracer, portable
 from .servers.control import ProcessControl
 from .servers.dependents import Dependents
 from .servers.gen_server import GenServer
@@ -267,6 +268,7 @@ __all__ = [
     "TooManyChildren",
     "TooManyProcesses",
     "TraceEvent",
+    "Tracer",
     "VersionMismatch",
     "WhenFull",
     "call_all",
@@ -286,6 +288,7 @@ __all__ = [
     "node_itself",
     "pack",
     "parse_seed",
+    "portable",
     "raises",
     "read_cookie",
     "real_runtime",

@@ -45,6 +45,7 @@ from .processes.tasks.tasks import Tasks
 from .runtime.ports import Runtime
 from .runtime.safe_logger import SafeLogger
 from .runtime.timers import MessageTimer, timeout
+from .scheduling.tracing import Tracer
 from .servers.control import ProcessControl
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
@@ -145,6 +146,7 @@ class ProcessNode:
         self.admin = AdminServer(name)
         self._remote = RemoteProcesses(runtime.entropy)
         self._links: LinkLayer | None = None
+        self._tracer: Tracer | None = None
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: self._remote.received}
         self._on_nodes: list[Callable[[NodeEvent], object]] = []
 
@@ -155,6 +157,13 @@ class ProcessNode:
         if self._kernel is not None:
             raise RuntimeError(f"node {self.name} is already open: attach its links before that")
         self._links = links
+
+    def set_tracer(self, tracer: Tracer | None) -> None:
+        """Trace calls and casts (see `quorate.integrations.otel`). Then all calls go through the mailbox, with their traces."""
+        self._tracer = tracer
+        if (kernel := self._kernel) is not None:
+            kernel.tracer, scheduler = tracer, kernel.scheduler
+            scheduler.inline_budget = scheduler.inline_limit = 0 if tracer else self._config.turn_messages
 
     async def open(self) -> None:
         """Start the node on the running event loop. Raises `LinkError` if it cannot listen on its address."""
@@ -182,6 +191,7 @@ class ProcessNode:
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
         self._kernel = kernel
         node_opened(kernel)
+        self.set_tracer(self._tracer)
         self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()

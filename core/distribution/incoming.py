@@ -176,6 +176,7 @@ class Incoming:
         plain_chain: list[Any],
         args: object,
         kwargs: object,
+        trace: str | None = None,
     ) -> None:
         kernel, reply = self._kernel, None
         cell = kernel.named(name) if name else self._cell(to, creation)
@@ -187,7 +188,7 @@ class Incoming:
                 self._kernel, self._lane_to, reply_node or peer.name, reply_creation, reply_id, *pair
             )
         try:
-            request = Request(method, *signals.arguments(args, kwargs), reply, chain)
+            request = Request(method, *signals.arguments(args, kwargs), reply, chain, trace)
         except DecodeError as error:
             self._log.warning(
                 "a call of %.100s from %s was refused because its arguments cannot be decoded: %.1000s",

@@ -26,6 +26,7 @@ from quorate.core.processes.calls import Caller, DownCallback, Origin, PendingCa
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Entropy
 from quorate.core.scheduling.call_context import CURRENT_PID, current_sender
+from quorate.core.scheduling.tracing import portable
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOCONNECTION, NOPROC, Alias, Down, MonitorRef, Pid, RemoteName
 
@@ -221,7 +222,7 @@ class RemoteProcesses:
         )
         attachments: list[bytes] = []
         fields = [CALL, serial, life, name, request.method, reply_id, node, creation, chain]
-        payload = self._with_arguments(fields, request.args, request.kwargs, attachments)
+        payload = self._with_arguments(fields, request.args, request.kwargs, attachments, request.trace)
         full = peer.lane.send_signal(
             payload, sender.serial if sender else 0, receiver, attachments, when_full
         )
@@ -231,9 +232,16 @@ class RemoteProcesses:
             suspend(self.kernel, peer.lane, sender, receiver)
 
     def _with_arguments(
-        self, fields: list[Any], args: tuple[Any, ...], kwargs: Mapping[str, Any], attachments: list[bytes]
+        self,
+        fields: list[Any],
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        attachments: list[bytes],
+        trace: object = None,
     ) -> bytes:
         fields += list(args), dict(kwargs)
+        if trace is not None and portable(trace):
+            fields.append(trace)
         try:
             return self.kernel.codec.encode_attached(fields, attachments, "arguments")
         except EncodeError:

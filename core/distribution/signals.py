@@ -16,6 +16,7 @@ from typing import Any, Final
 from quorate.core.errors import DecodeError
 from quorate.core.lanes.fragments import Attached, size_of
 from quorate.core.lanes.send_queue import BATCH_SIGNALS
+from quorate.core.scheduling.tracing import portable
 from quorate.core.values.codec import Codec
 from quorate.core.values.frames import FRAME_BYTES
 from quorate.core.values.packing import split
@@ -31,7 +32,7 @@ SEND: Final = 1  # to, creation; message
 SEND_NAME: Final = 2  # a local name of the receiving node; message
 SEND_ALIAS: Final = 3  # alias, creation; message
 # to, creation, name (if `to` is 0), method, reply_id (0: a cast), reply_node ("": the sender), reply_creation, chain; args, kwargs
-CALL: Final = 4
+CALL: Final = 4  # a trace may follow (see `scheduling/tracing.py`)
 REPLY: Final = 5  # reply_id, creation; result
 FORWARDED: Final = 6  # reply_id, creation, node: from now on, the call fails if that node is lost
 EXIT: Final = 7  # source, to, creation, linked (1: because of a link), encoded reason or REFUSED
@@ -139,7 +140,10 @@ def fields_of(signal: Any) -> list[Any] | None:
     for field in fields:
         if type(field) is int and not 0 <= field < NUMBER_LIMIT:
             raise DecodeError(f"signal {signal[0]} has a number that is not from 0 to 2^63 - 1")
-    return signal[1 : 1 + len(types) + values]
+    end = 1 + len(types) + values
+    if signal[0] == CALL and len(signal) > end and portable(signal[end]):
+        end += 1
+    return signal[1:end]
 
 
 def is_usual_call(signal: Any) -> bool:

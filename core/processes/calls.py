@@ -6,6 +6,7 @@ the link, or the exit of the caller. A later reply is dropped, and never reaches
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from typing import Any, Protocol, cast
 
@@ -15,6 +16,7 @@ from quorate.core.errors import (
 )
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.timers import check_delay
+from quorate.core.scheduling.tracing import Tracer
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
 from quorate.core.values.text import TEXT_LIMIT, safe_repr
@@ -31,9 +33,12 @@ class Caller(Protocol):
 
 
 class Request:
-    """A call in a mailbox, or a cast if `caller` is None. `chain` has the processes that wait for the call."""
+    """A call in a mailbox, or a cast if `caller` is None. `chain` has the processes that wait for the call.
 
-    __slots__ = ("args", "caller", "chain", "kwargs", "method")
+    `trace` is described in `scheduling/tracing.py`.
+    """
+
+    __slots__ = ("args", "caller", "chain", "kwargs", "method", "trace")
 
     def __init__(
         self,
@@ -42,12 +47,14 @@ class Request:
         kwargs: Mapping[str, Any],
         caller: Caller | None,
         chain: tuple[Pid, ...] = (),
+        trace: object = None,
     ) -> None:
         self.method = method
         self.args = args
         self.kwargs = kwargs
         self.caller = caller
         self.chain = chain
+        self.trace = trace
 
     def reply(self, value: object) -> None:
         if self.caller is not None:
@@ -194,6 +201,14 @@ def no_process(target: "Target", node: str = "") -> NoProcess:
     if isinstance(target, str):
         return NoProcess(f"no process on {node} has the name {target!r}; nothing happened")
     return NoProcess(f"there is no process {target}; nothing happened")
+
+
+def traced_call(tracer: Tracer, node: str, to: "Target", method: str) -> AbstractContextManager[object]:
+    """Give the trace for a call from `node`. Only a call to a process of another node has a span: services of nodes are internal."""
+    if isinstance(to, str) or getattr(to, "node", node) == node:
+        return nullcontext(tracer.local_call())
+    is_process = to.serial if isinstance(to, Pid) else to.name
+    return tracer.call(method, to) if is_process else nullcontext()
 
 
 DownCallback = Callable[[Down], object]

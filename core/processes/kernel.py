@@ -24,12 +24,14 @@ from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
+from quorate.core.scheduling.tracing import Tracer
 from quorate.core.values.codec import Codec
 from quorate.core.values.exports import Exports
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOPROC, SHUTDOWN, Alias, Down, MonitorRef, Pid, RemoteName
 from quorate.core.values.text import exception_parts, safe_repr
 
+from . import calls
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
 from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo
 from .config import ProcessConfig
@@ -79,6 +81,7 @@ class Kernel:
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = self.restarts = 0
+        self.tracer: Tracer | None = None
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)
@@ -390,13 +393,17 @@ class Kernel:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         timeout_s: float | None,
+        trace: object = None,
     ) -> Any:
-        """`call`, but always through the mailbox."""
+        """`call`, but always through the mailbox. A caller that has made a span passes its `trace`."""
         chain = current_call_chain()
         if chain and isinstance(to, Pid):
             check_cycle(chain, to)
         pending = PendingCall(self.loop.create_future(), method, to)
-        request = Request(method, args, kwargs, pending, chain)
+        request = Request(method, args, kwargs, pending, chain, trace)
+        if self.tracer is not None and trace is None:
+            with calls.traced_call(self.tracer, self.name, to, method) as request.trace:
+                return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
         return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
 
     async def wait_for(

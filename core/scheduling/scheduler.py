@@ -112,7 +112,7 @@ class Scheduler:
         self.ready: deque[Runnable] = deque()
         self._armed = False
         # Calls that may still be handled in their callers' turns, before the next turn of the queue.
-        self.inline_budget = turn_messages
+        self.inline_budget = self.inline_limit = turn_messages
         self._context = contextvars.copy_context()  # that of the opener of the node; processes have their own
         self.monitor: LoopMonitor = ClockMonitor(clock)
         self._turned = -math.inf  # when the last turn began
@@ -149,7 +149,7 @@ class Scheduler:
 
     def _turn(self) -> None:
         self._armed = False
-        self.inline_budget = self._turn_messages
+        self.inline_budget = self.inline_limit
         ready = self.ready
         budget = self._turn_messages
         monitor = self.monitor

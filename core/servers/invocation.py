@@ -1,16 +1,23 @@
-"""What all kinds of servers need to call a method: the callbacks of a server, and how to tell whether a
-method started.
+"""What all kinds of servers need to call a method: the callbacks of a server, how to tell whether a
+method started, and its span.
 
 A method that has started never counts as called with the wrong arguments, because `NotCallable` promises the
 caller that nothing happened.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from asyncio import CancelledError
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from types import CoroutineType, coroutine
 from typing import Any, ClassVar, Protocol
 
 from quorate.core.errors import CallError, NotCallable
+from quorate.core.processes.calls import Request
+from quorate.core.processes.cell import Cell
 from quorate.core.processes.status import ServerStatus
+from quorate.core.scheduling.tracing import Handling
 from quorate.core.values.pid import Down, ExitSignal
+
+from .replies import CallerError
 
 
 class ServerCallbacks(Protocol):
@@ -75,3 +82,51 @@ def run_init(thing: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None
         if isinstance(result, Coroutine):
             result.close()
         raise TypeError(f"{type(thing).__qualname__}.__init__ must be a `def` and return None")
+
+
+def invoke_traced(
+    cell: Cell, server: ServerCallbacks, request: Request, invoke: Callable[[Request], Any]
+) -> Any:
+    """`invoke(request)` in the context of the request's trace. If that returns a coroutine, the span lasts until its end."""
+    assert cell.kernel.tracer is not None
+    method = request.method if request.method in server._quorate_methods else "(unknown)"  # a peer chooses it
+    handling = cell.kernel.tracer.handle(request.trace, cell.label, method, cell.subject())
+    try:
+        with handling.current():
+            result = invoke(request)
+    except BaseException as error:
+        handling.end(_failure(error))
+        raise
+    if type(result) is not CoroutineType:
+        handling.end(None)
+        return result
+    steps = _await_traced(handling, result)
+    steps.send(None)  # into its `try`, so that the span also ends if the method is cancelled before it starts
+    return steps
+
+
+async def _await_traced(handling: Handling, steps: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        await _pause()
+        with handling.current():
+            result = await steps
+    except BaseException as error:
+        steps.close()
+        handling.end(_failure(error))
+        raise
+    handling.end(None)
+    return result
+
+
+@coroutine
+def _pause() -> Generator[None, None, None]:
+    yield
+
+
+def _failure(error: BaseException) -> BaseException | None:
+    """The error to record on a span. None if the exception only controls the server, as `Exit` does."""
+    if isinstance(error, CallRejected):
+        return error.answer
+    if isinstance(error, CallerError):
+        return error.error
+    return error if isinstance(error, Exception | CancelledError) else None

@@ -93,7 +93,8 @@ class Ref(Generic[S_co]):
             name = method.__name__
         except AttributeError:
             raise _not_a_method(method) from None
-        self._kernel.request(self.pid, Request(name, args, kwargs, None))
+        tracer = self._kernel.tracer
+        self._kernel.request(self.pid, Request(name, args, kwargs, None, (), tracer and tracer.cast()))
 
     def within(self, timeout_s: float | None) -> "Ref[S_co]":
         """The same ref with another timeout for its calls, in seconds. None: no timeout."""

@@ -26,7 +26,7 @@ from quorate.core.values.pid import Down, Exit, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
 from .control import ProcessControl, SystemTask
-from .invocation import CallRejected, ServerCallbacks
+from .invocation import CallRejected, ServerCallbacks, invoke_traced
 from .optional_state import Continue, IdleTimeout, OptionalState
 from .outcomes import Circumstances, outcome_of
 from .reentrancy import ReentrantCall
@@ -310,10 +310,11 @@ class ServerCell(Cell):
         self._current = item
         if self.control is not None:
             self.control.begins(item)
+        traced = self.kernel.tracer is not None and type(item) is Request and item.trace is not None
         try:
-            result = self._invoke(item)
+            result = invoke_traced(self, self.server, item, self._invoke) if traced else self._invoke(item)
         except BaseException as error:  # noqa: BLE001 -- no exception of a method may stop the node
-            self._failed(error, frames=2)
+            self._failed(error, frames=3 if traced else 2)
             return None
         if type(result) is not CoroutineType:
             if type(item) is Request or not isawaitable(result):

@@ -70,7 +70,7 @@ class Surroundings:
 class Passed:
     """A message that a partition has passed on to an entity. It gives the reply to the message's caller."""
 
-    __slots__ = ("args", "caller", "chain", "entity", "key", "kwargs", "method")
+    __slots__ = ("args", "caller", "chain", "entity", "key", "kwargs", "method", "trace")
 
     def __init__(
         self,
@@ -80,6 +80,7 @@ class Passed:
         kwargs: Mapping[str, Any],
         caller: Caller,
         chain: tuple[Pid, ...],
+        trace: object = None,
     ) -> None:
         self.key = key
         self.method = method
@@ -87,6 +88,7 @@ class Passed:
         self.kwargs = kwargs
         self.caller = caller
         self.chain = chain
+        self.trace = trace
         self.entity: Activation | None = None
 
     @property
@@ -195,7 +197,7 @@ class Activation(HeldProcess):
 
     def _give(self, pid: Pid, message: Passed) -> None:
         message.entity = self
-        request = Request(message.method, message.args, message.kwargs, message, message.chain)
+        request = Request(message.method, message.args, message.kwargs, message, message.chain, message.trace)
         self._around.node.kernel.request(pid, request)
 
     def exited(self, reason: object) -> None:

@@ -103,9 +103,9 @@ class Partition(Singleton[Left]):
         """Take a message for an entity. Returns False if it is none."""
         match request.args:
             case (bytes() as key, str() as method, (tuple() | list()) as args, dict() as kwargs) if (
-                request.caller
+                caller := request.caller
             ):
-                self._take(Passed(key, method, tuple(args), kwargs, request.caller, request.chain))
+                self._take(Passed(key, method, tuple(args), kwargs, caller, request.chain, request.trace))
                 return True
         return False
 

@@ -89,13 +89,16 @@ class NameRef(Ref[S_co]):
         async def call(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
             repeats = REPEATS if getattr(method, "_quorate_idempotent", False) else 0
-            return await self._router.call(
-                self.address, method_name(method), args, kwargs, self._timeout_s, repeats
-            )
+            call = self.address, method_name(method), args, kwargs, self._timeout_s, repeats
+            if self._kernel.tracer is None:
+                return await self._router.call(*call)
+            with self._kernel.tracer.call(method_name(method), self) as trace:
+                return await self._router.call(*call, trace)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
-            self._router.cast(self.address, Request(method_name(method), args, kwargs, None))
+            trace = self._kernel.tracer and self._kernel.tracer.cast()
+            self._router.cast(self.address, Request(method_name(method), args, kwargs, None, (), trace))
 
     def send(self, message: object) -> None:
         """Send a plain message, as `cast` does."""
@@ -192,6 +195,7 @@ class NameRouter:
         kwargs: Mapping[str, Any],
         timeout_s: float | None,
         repeats: int,
+        trace: str | None = None,
     ) -> Any:
         """Call the owner. After an unknown outcome, the call is made again up to `repeats` times."""
         left_s, began = timeout_s, self._clock.monotonic()
@@ -208,7 +212,7 @@ class NameRouter:
                 if owner is None or (left_s is not None and left_s <= 0):
                     raise unknown or self._no_owner(address, timeout_s, refusal)
             try:
-                return await self._ask(address, owner, method, args, kwargs, left_s)
+                return await self._ask(address, owner, method, args, kwargs, left_s, trace)
             except (NoProcess, NotConnected) as error:
                 refusal = error
             except (NodeDown, CalleeExited, CallTimeout) as error:
@@ -230,8 +234,13 @@ class NameRouter:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         timeout_s: float | None,
+        trace: str | None,
     ) -> Any:
         if owner.node == self.kernel.name:
+            if trace:
+                return await self.kernel.ask(
+                    self._owner_here(address), method, args, kwargs, timeout_s, trace
+                )
             return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
         # If the call waited for the link, a timeout could not tell whether it has been sent.
         if not self._node.is_linked(owner.node):
@@ -239,7 +248,7 @@ class NameRouter:
             why = self._node.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")
         return await self.kernel.ask(
-            node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s
+            node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s, trace
         )
 
     async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
@@ -281,7 +290,9 @@ class NameRouter:
     def _serve_delivery(self, request: Request) -> None:
         match request.args:
             case ("strong" | "available" as scope, bytes(key), str(method), int(hops), *args):
-                inner = Request(method, tuple(args), request.kwargs, request.caller, request.chain)
+                inner = Request(
+                    method, tuple(args), request.kwargs, request.caller, request.chain, request.trace
+                )
             case _:
                 raise DecodeError("invalid message to a name")
         if request.caller is not None:
@@ -309,7 +320,8 @@ class NameRouter:
         """Returns False if the owner is on this node, but has no valid claim."""
         if owner.node != self.kernel.name:
             fields = (*address, request.method, hops, *request.args)
-            self.kernel.request(node_itself(owner.node), Request(DELIVER, fields, request.kwargs, None))
+            outer = Request(DELIVER, fields, request.kwargs, None, (), request.trace)
+            self.kernel.request(node_itself(owner.node), outer)
             return True
         try:
             pid = self._owner_here(address)
@@ -380,7 +392,7 @@ class NameRouter:
         try:
             if owner is not None and owner.node != self.kernel.name and cast.encoded:
                 args, kwargs = self.kernel.codec.decode(cast.encoded)
-                request = Request(request.method, tuple(args), kwargs, None)
+                request = Request(request.method, tuple(args), kwargs, None, (), request.trace)
             if owner is None or not cast.context.run(self._send, address, owner, request, cast.hops):
                 if self._clock.monotonic() < cast.deadline:
                     return False

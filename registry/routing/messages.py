@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.core import Code, Codec, DecodeError, Exports, Pid, decode_result, encode_error, record
+from quorate.core import Code, Codec, DecodeError, Exports, Pid, decode_result, encode_error, portable, record
 from quorate.registry.errors import DoesNotStart
 from quorate.registry.records.singleton_records import Owner
 
@@ -48,6 +48,7 @@ class Call:
     kwargs: Mapping[str, Any]
     chain: tuple[Pid, ...]
     sender: int | None = None  # see `current_sender`; None if it was packed on its way
+    trace: object = None
 
 
 @record(frozen=True, slots=True)
@@ -57,6 +58,7 @@ class PackedCall:
     method: str
     arguments: bytes
     chain: tuple[Pid, ...]
+    trace: str | None = None
 
 
 @record(frozen=True, slots=True)
@@ -231,9 +233,17 @@ def _to_plain(message: SingletonMessage) -> list[object]:
 def _envelope_to_plain(envelope: Envelope) -> list[object]:
     router, message = envelope.router, envelope.message
     content = message.body
-    plain = [router.node, router.creation, router.serial, envelope.fence, message.sequence, message.call]
+    plain: list[object] = [
+        router.node,
+        router.creation,
+        router.serial,
+        envelope.fence,
+        message.sequence,
+        message.call,
+    ]
     if isinstance(content, PackedCall):
-        return [*plain, content.method, content.arguments, list(content.chain)]
+        plain += content.method, content.arguments, list(content.chain)
+        return plain if content.trace is None else [*plain, content.trace]
     assert isinstance(content, PackedPlain)
     return [*plain, content.message]
 
@@ -255,7 +265,8 @@ def _from_plain(plain: Any) -> SingletonMessage:
     is_call = kinds[:11] == _CALL_KINDS
     if (is_call or kinds[:9] == _PLAIN_KINDS) and form in (_SENT, _RETURNED):
         name, _, node, creation, serial, fence, sequence, call, *rest = plain
-        content = PackedCall(rest[0], rest[1], tuple(rest[2])) if is_call else PackedPlain(rest[0])
+        trace = portable(rest[3]) if len(rest) > 3 else None
+        content = PackedCall(rest[0], rest[1], tuple(rest[2]), trace) if is_call else PackedPlain(rest[0])
         envelope = Envelope(Pid(node, creation, serial), fence, RoutedMessage(sequence, content, call))
         return SingletonMessage(name, envelope if form == _SENT else Bounce(envelope))
     if len(kinds) >= 3 and kinds[0] is bytes and form == _OTHER:
@@ -280,7 +291,8 @@ def decode_answer(codec: Codec, answer: CallAnswer) -> tuple[Any, Exception | No
 def pack_content(codec: Codec, content: object) -> object:
     """Encode the content of a message for another node. Raises `EncodeError`, `TooLarge`."""
     if isinstance(content, Call):
-        return PackedCall(content.method, codec.encode_call(content.args, content.kwargs), content.chain)
+        arguments = codec.encode_call(content.args, content.kwargs)
+        return PackedCall(content.method, arguments, content.chain, portable(content.trace))
     if isinstance(content, Plain):
         return PackedPlain(codec.encode(content.message))
     return content
@@ -290,7 +302,7 @@ def unpack_content(codec: Codec, content: object) -> Call | Plain:
     """Decode the content of a message for the owner. Raises `DecodeError`."""
     if isinstance(content, PackedCall):
         args, kwargs = codec.decode_call(content.arguments)
-        return Call(content.method, tuple(args), kwargs, content.chain)
+        return Call(content.method, tuple(args), kwargs, content.chain, None, content.trace)
     if isinstance(content, PackedPlain):
         return Plain(codec.decode(content.message))
     assert isinstance(content, (Call, Plain))

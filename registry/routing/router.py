@@ -90,9 +90,19 @@ class SingletonRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
+            attempt = type(self)._call if self._kernel.tracer is None else SingletonRef._traced_call
             if getattr(method, "_quorate_idempotent", False):
-                return self._repeat(lambda ref: ref._call(method, *args, **kwargs))
-            return self._call(method, *args, **kwargs)
+                return self._repeat(lambda ref: attempt(ref, method, *args, **kwargs))
+            return attempt(self, method, *args, **kwargs)
+
+    async def _traced_call(self, method: object, /, *args: Any, **kwargs: Any) -> Any:
+        """Make a call with a span, wherever the owner is."""
+        kernel, name = self._kernel, method_name(method)
+        assert kernel.tracer is not None
+        with kernel.tracer.call(name, self) as trace:
+            if isinstance(self, EntityRef):
+                name, args, kwargs = ENTITY, (self.key, name, args, kwargs), {}
+            return await kernel.ask(self.pid, name, args, kwargs, self._timeout_s, trace)
 
     async def _repeat(self, call: Callable[["SingletonRef[S_co]"], Coroutine[Any, Any, Any]]) -> Any:
         """Make a call, and repeat it while its outcome is unknown because of its owner."""
@@ -140,9 +150,8 @@ class EntityRef(SingletonRef[S_co]):
 
         def cast(self, method, /, *args, **kwargs):
             """See `Ref.cast`."""
-            self._kernel.request(
-                self.pid, Request(ENTITY, (self.key, method_name(method), args, kwargs), {}, None)
-            )
+            content, tracer = (self.key, method_name(method), args, kwargs), self._kernel.tracer
+            self._kernel.request(self.pid, Request(ENTITY, content, {}, None, (), tracer and tracer.cast()))
 
     def send(self, message: object) -> None:
         """See `Ref.send`."""
@@ -235,7 +244,7 @@ class SingletonProxy:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
         if type(message) is Request:
             content: object = Call(
-                message.method, message.args, message.kwargs, message.chain, current_sender()
+                message.method, message.args, message.kwargs, message.chain, current_sender(), message.trace
             )
             pending = PendingMessage(content, message if message.caller is not None else None)
             if message.method == ENTITY:

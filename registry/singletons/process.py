@@ -127,7 +127,7 @@ def deliver(runner: RunnerBase, instance: Instance, number: int, envelope: Envel
         return
     if isinstance(content, Call):
         reply.sender = content.sender
-        request = Request(content.method, content.args, content.kwargs, reply, content.chain)
+        request = Request(content.method, content.args, content.kwargs, reply, content.chain, content.trace)
     else:
         request = Request(MESSAGE, (content.message,), {}, reply)
     if (

@@ -71,6 +71,11 @@ async def main(name: str, *voters: str) -> None:
     async with quorate.Node(
         name, cookie="only-for-this-test", voters=voters, data_dir=name, exports=[Ledger], preset="lan"
     ) as node:
+        if hasattr(node, "set_tracer"):
+            from opentelemetry.sdk.trace import TracerProvider
+            from quorate.integrations.otel import instrument
+
+            instrument(node, TracerProvider())  # earlier versions have to ignore the traces
         await node.ready(timeout_s=60)
         print("ready", flush=True)
         while order := await asyncio.to_thread(sys.stdin.readline):
