@@ -218,7 +218,7 @@ class SubjectLogger:
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         if level >= logging.WARNING and self._subject.name is not None:
-            key = text, type(options.get("exc_info")), self._kind
+            key = text, type(options.get("exc_info")).__qualname__, self._kind
             if self._summaries.counted(key, self._logger, level, text, args, self._subject):
                 level = logging.DEBUG
         if self._logger.is_enabled(level):

@@ -64,7 +64,7 @@ class Surroundings:
 
     def log(self, key: bytes, fence: int, pid: Pid | None = None) -> SubjectLogger:
         """The logger for records about an entity."""
-        return log_about(self.node, decode_name(key), fence, pid, kind=self.kind)
+        return log_about(self.node, decode_name(key), fence, pid, kind=self.kind.__qualname__)
 
 
 class Passed:
