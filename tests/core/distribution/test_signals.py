@@ -52,7 +52,7 @@ def decoded(frame: bytes) -> list[list[Any] | None]:
 def test_signals_come_back_as_they_were(some: list[list[Any]]) -> None:
     batch = b"\xdc" + len(some).to_bytes(2) + b"".join(map(pack, some))
     assert decoded(batch) == [signal[1:] for signal in some]
-    assert decoded(pack([*some[0], "a later field"])) == [some[0][1:]]
+    assert decoded(pack([*some[0], None, "a later field"])) == [some[0][1:]]
 
 
 @given(any_signal, st.data())

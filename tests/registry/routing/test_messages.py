@@ -49,7 +49,7 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
     codec = make_codec()
     message = m.SingletonMessage(NAME, item)
     assert codec.decode(codec.encode(message)) == message
-    assert m._from_plain([*m._to_plain(message), "a field of a later version"]) == message
+    assert m._from_plain([*m._to_plain(message), None, "a field of a later version"]) == message
 
 
 @pytest.mark.parametrize(
