@@ -12,6 +12,9 @@ import traceback
 from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
+from inspect import CO_COROUTINE
+from itertools import dropwhile
+from operator import not_
 from types import CodeType, FrameType
 from weakref import WeakKeyDictionary
 
@@ -51,7 +54,6 @@ class RealLoopMonitor:
         self._collection_began = 0.0
         self._collections: tuple[tuple[float, float], ...] = ()  # start and end of the latest ones
         self._blocks = BlockReporter(clock, slow_s, self._tick_s, self.gc_time_s)
-        self._loop.call_soon(self._answer, context=Context())
         gc.callbacks.append(self._collecting)
         threading.Thread(target=self._watch, name="quorate-loop-watch", daemon=True).start()
 
@@ -150,11 +152,12 @@ class BlockReporter:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_native_id()
         self._lock = threading.Lock()
-        self._depth = sys.maxsize  # the number of frames that run the loop, below each callback
+        self._depth = _depth_of_task()  # the number of frames that run the loop, below each callback
         self._last: tuple[FrameType, FrameType | None] | None = None  # the callback, and the step in it
         self._block: _Block | None = None  # that of `_last`
         self._longest: _Block | None = None
-        self._marker: asyncio.TimerHandle | None = None  # runs if the loop turns while no check comes
+        # A timer that runs only if the loop turns while no check comes.
+        self._marker: asyncio.TimerHandle | None = self._loop.call_later(2 * tick_s, self._unmark)
 
     def sample(self, frame: FrameType | None, before: float, now: float, unseen_s: float) -> None:
         """Called by the monitor's thread, with the loop's innermost frame; None if the program was paused since `before`.
@@ -217,6 +220,12 @@ class BlockReporter:
             stack,
             extra={"quorate": {"event": "slow", "who": who, "seconds": seconds, "stack": stack}},
         )
+
+
+def _depth_of_task() -> int:
+    """The number of frames below the coroutines of the running task."""
+    flags = [bool(one.f_code.co_flags & CO_COROUTINE) for one, _ in traceback.walk_stack(sys._getframe())]
+    return len(list(dropwhile(bool, dropwhile(not_, flags)))) or sys.maxsize
 
 
 def _run_queue_s(thread: int) -> float:

@@ -58,7 +58,6 @@ def run(
     async def whole(main: Callable[[Watch], Awaitable[None]]) -> None:
         watch = Watch(caplog)
         monkeypatch.setattr(loop_monitor, "_run_queue_s", lambda _: watch.queued_s)
-        await watch.reports()
         await asyncio.create_task(awaited(main(watch)), name="handler")
 
     async def awaited(work: Awaitable[None]) -> None:
@@ -83,7 +82,7 @@ def test_a_task_and_a_callback_are_reported_once_with_their_stacks(run: Run) -> 
 def test_many_short_callbacks_in_one_turn_are_not_blamed(run: Run) -> None:
     async def main(watch: Watch) -> None:
         for _ in range(20):
-            asyncio.get_running_loop().call_soon(watch.look)
+            asyncio.get_running_loop().call_soon(lambda: watch.look())
         assert await watch.reports() == []
 
     run(main)
