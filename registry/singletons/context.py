@@ -210,7 +210,9 @@ class HostContext:
     def _reported(self, text: str, level: int) -> None:
         names = self._reports.pop(text)
         name, fence = next(iter(names.items()))
-        subject = Subject(self.node.name, *((decode_name(name), fence) if len(names) == 1 else ()))
+        subject = (
+            Subject(self.node.name, decode_name(name), fence) if len(names) == 1 else Subject(self.node.name)
+        )
         log.log(level, text, some_singletons(names, 3), extra=subject.fields())
 
 

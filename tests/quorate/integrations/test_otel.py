@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.trace import NonRecordingSpan, SpanContext, SpanKind, StatusCode, TraceFlags, TraceState
 
 import quorate
-from quorate.core import ProcessNode
+from quorate.core import ProcessNode, real_runtime
 from quorate.core.distribution.signals import CALL
 from quorate.integrations.otel import instrument
 from quorate.jepsen_like import Simulation, simulate
@@ -235,6 +235,20 @@ def test_the_span_of_a_method_ends_with_its_process(play: Play, spans: Spans) ->
     play.one(main)
 
 
+def test_a_method_that_is_cancelled_before_it_starts_has_a_span(play: Play, spans: Spans) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        spans.trace(node)
+        ref = await node.start(Probe)
+        with spans.start("request"):
+            ref.cast(Probe.for_ever)
+        await asyncio.sleep(0)  # its task is created, but has not run
+        node.exit(ref.pid, "kill")
+        await node.down(ref.pid)
+        assert [span.name for span in spans.take()] == ["request", "Probe.for_ever"]
+
+    play.one(main)
+
+
 def test_a_postponed_event_has_a_span_for_each_time_and_no_error(play: Play, spans: Spans) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         spans.trace(a, b)
@@ -369,7 +383,7 @@ def test_a_call_keeps_its_trace_when_a_node_that_does_not_trace_passes_it_on_in_
 
 def test_a_node_may_be_instrumented_before_it_is_open(spans: Spans) -> None:
     async def main() -> None:
-        node = ProcessNode("a@127.0.0.1:1", runtime=quorate.core.real_runtime(), creation=1)
+        node = ProcessNode("a@127.0.0.1:1", runtime=real_runtime(), creation=1)
         spans.trace(node)
         async with node:
             ref = await node.start(Probe)
