@@ -327,7 +327,8 @@ class Kernel:
             self._ask_node(to, request)
             return
         try:
-            check_cycle(request.chain, cell.pid)
+            if request.chain:
+                check_cycle(request.chain, cell.pid)
         except CallCycle as cycle:
             request.fail(cycle)
             return
