@@ -1,6 +1,7 @@
 """The keys of the registry's records in the store: one or two letters, a slash, and the encoded name.
 
     n/<name>   [pid, metadata, attempt]                   in the session of the owner's node
+    r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     m/<node>   a member record                            in the session of that node
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Offers._fetch`
@@ -30,6 +31,7 @@ from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical
 from quorate.hashing import hash64
 
 NAMES = b"n/"
+RUNS = b"r/"
 MEMBERS = b"m/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"
