@@ -41,7 +41,11 @@ QuorateError
 └── (other packages add their own branches in their `errors.py`)
 """
 
+from functools import cached_property
 from typing import ClassVar
+
+ERRORS_PAGE = "docs/errors.md"
+"""Where the errors are explained. Each class in an `errors.py` has an anchor there."""
 
 
 class QuorateError(Exception):
@@ -52,6 +56,20 @@ class QuorateError(Exception):
 
     orderly: ClassVar[bool] = False
     """Whether a process that exits with this error has not failed. It is restarted only if it is permanent, and that does not count."""
+
+    @cached_property
+    def __notes__(self) -> list[str]:  # type: ignore[override]  # a cached property can be assigned, too
+        """What a traceback prints below the message. It is made on first use, so raising costs nothing."""
+        link = link_to(type(self))
+        return [f"See {link}"] if link else []
+
+
+def link_to(kind: type) -> str | None:
+    """Return the link that explains a class of errors, or the nearest of its bases. None if there is none."""
+    for base in kind.__mro__:
+        if base.__module__.startswith("quorate.") and base.__module__.endswith(".errors"):
+            return None if base is QuorateError else f"{ERRORS_PAGE}#{base.__name__.lower()}"
+    return None
 
 
 class ConfigError(QuorateError):

@@ -9,6 +9,7 @@
 
 import sys
 
+import quorate
 from quorate.consensus import NoQuorum, OutcomeUnknown, Overloaded, StoreStopped
 from quorate.core import (
     CallTimeout,
@@ -20,6 +21,7 @@ from quorate.core import (
     RemoteError,
     TLSMismatch,
 )
+from quorate.core.errors import link_to
 
 DONE = 0
 FAILED = 1
@@ -70,5 +72,8 @@ def is_expected(error: BaseException) -> bool:
 
 
 def complain(error: BaseException) -> None:
-    """Print the message of an error as one line on stderr."""
-    print(f"quorate: {one_line(error)}", file=sys.stderr, flush=True)
+    """Print the message of an error as one line on stderr, with the link that explains it."""
+    kind = getattr(quorate, error.type_name, None) if isinstance(error, RemoteError) else type(error)
+    link = link_to(kind) if isinstance(kind, type) else None
+    see = f" (see {link})" if link else ""
+    print(f"quorate: {one_line(error)}{see}", file=sys.stderr, flush=True)

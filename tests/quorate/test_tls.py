@@ -116,7 +116,7 @@ def test_missing_files_and_options_are_named(tmp_path: Path) -> None:
     cert, _, ca = certs.issue(tmp_path, ["client"])[0]
     with pytest.raises(quorate.ConfigError, match=r"cannot find the key \S*nope.key:"):
         quorate.TLS(cert, tmp_path / "nope.key", ca)
-    with pytest.raises(quorate.ConfigError, match=r"missing: --tls-key \(or QUORATE_TLS_KEY\)$"):
+    with pytest.raises(quorate.ConfigError, match=r"missing: --tls-key \(or QUORATE_TLS_KEY\)\n"):
         Credentials(tls_cert=cert, tls_ca=ca).tls()
 
 

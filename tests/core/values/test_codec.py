@@ -275,7 +275,7 @@ def test_large_values_of_few_parts_and_many_parts_up_to_a_limit_travel(value: ob
 def test_arguments_over_a_limit_are_refused_with_both_numbers() -> None:
     few = Codec(elements_limit=100, limit_bytes=2000)
     with pytest.raises(
-        TooLarge, match=r"^arguments have 3,00. bytes; the limit is 2,000: make them smaller$"
+        TooLarge, match=r"^arguments have 3,00. bytes; the limit is 2,000: make them smaller\n"
     ):
         few.encode_call((b"x" * 3000,), {})
     with pytest.raises(

@@ -212,7 +212,7 @@ def test_the_advice_of_an_encode_error_fits_its_cause() -> None:
     exports = Exports()
     exports.export(register_type(Fraction, lambda fraction: 1 / fraction, Fraction))
     for value, advice in (
-        (Order(n=1), r"is not exported; export it on both nodes with node\.export\(\)$"),
+        (Order(n=1), r"is not exported; export it on both nodes with node\.export\(\)\n"),
         (object(), "is not supported; .*struct or pydantic model.*register_type"),
         (Fraction(0), "its `pack` function raised ZeroDivisionError: [^;]*$"),
     ):
