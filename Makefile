@@ -11,7 +11,7 @@ SECONDS ?= 600
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint bench sim fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint docs bench sim fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -47,6 +47,10 @@ lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, and the files in 
 	@$(BIN)/hadolint deploy/Dockerfile
 	@$(BIN)/kubernetes-validate --quiet --strict deploy/kubernetes/*.yaml
 	@$(BIN)/check-jsonschema --builtin-schema vendor.compose-spec deploy/compose.yaml
+
+docs: $(READY)   ## the documentation site, in build/site
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
+	@$(BIN)/python -m website
 
 bench: $(READY)  ## figures, beside peers in the same run
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench

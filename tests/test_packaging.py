@@ -38,6 +38,11 @@ def test_files_that_are_no_python_are_declared() -> None:
                 assert any(file.match(pattern) for pattern in patterns), f"{file} is not installed"
 
 
+def test_the_skill_for_coding_agents_is_declared() -> None:
+    declared = [ROOT / "quorate" / pattern for pattern in SETUPTOOLS["package-data"]["quorate"]]
+    assert next((ROOT / "quorate/.agents").rglob("SKILL.md")) in declared
+
+
 def test_every_mapped_folder_has_its_link_for_tools() -> None:
     for dotted, folder in SETUPTOOLS["package-dir"].items():
         if dotted != "quorate":
