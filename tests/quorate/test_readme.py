@@ -1,4 +1,4 @@
-"""The example of the README runs as printed, and prints what the README says."""
+"""The examples of the guides run as printed, and print what their pages say. See also `tests/docs`."""
 
 import asyncio
 import json
@@ -19,21 +19,22 @@ from .test_node import names
 
 ROOT = pathlib.Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
+SINGLETONS = (ROOT / "docs" / "singletons.md").read_text()
 SIMULATION = (ROOT / "docs" / "simulation.md").read_text()
 PROCESSES = (ROOT / "docs" / "processes.md").read_text()
 
 
-def block(language: str, after: str, text: str = README) -> str:
+def block(language: str, after: str, text: str = SINGLETONS) -> str:
     """Return the first code block of a language after some text."""
     found = re.search(rf"```{language}\n(.*?)```", text[text.index(after) :], re.DOTALL)
     assert found is not None
     return found.group(1)
 
 
-def test_the_example_prints_what_the_readme_says(tmp_path: pathlib.Path) -> None:
+def test_the_example_of_a_singleton_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:
     example = block("python", "## An example")
     assert example.count("\n") <= 40
-    free = str(asyncio.run(free_port()))  # the port in the README may be in use
+    free = str(asyncio.run(free_port()))  # the port on the page may be in use
     program = tmp_path / "ledger.py"
     program.write_text(example.replace("9101", free))
     ran = subprocess.run(
@@ -42,7 +43,7 @@ def test_the_example_prints_what_the_readme_says(tmp_path: pathlib.Path) -> None
     assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", "It prints"), "", 0)
 
 
-def test_three_voters_take_a_fourth_node_and_a_fifth_without_a_disk_by_the_lines_of_the_readme(
+def test_three_voters_take_a_fourth_node_and_a_fifth_without_a_disk_by_the_lines_of_the_page(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     example: dict[str, Any] = {"__name__": "ledger", "COOKIE": COOKIE}
