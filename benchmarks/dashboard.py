@@ -25,6 +25,7 @@ from .etcd import free_ports
 from .table import Row, measured
 
 COOKIE = "only-for-this-benchmark"
+PRESET = "wan"  # few heartbeats, because the cost of the page is smaller than the noise in theirs
 COUNT = 10_000
 ROUNDS = 3
 PERIOD_S = 10.0
@@ -53,7 +54,7 @@ def run(views: Sequence[str] = tuple(VIEWS), rounds: int = ROUNDS) -> list[Row]:
             stack.callback(process.kill)
             return process
 
-        options = "--voters", ",".join(names), "--export", "benchmarks.dashboard:Thing"
+        options = "--voters", ",".join(names), "--preset", PRESET, "--export", "benchmarks.dashboard:Thing"
         nodes = [
             start("node", "--name", name, "--data-dir", f"{folder}/{name[0]}", *options) for name in names
         ]
@@ -68,7 +69,7 @@ def run(views: Sequence[str] = tuple(VIEWS), rounds: int = ROUNDS) -> list[Row]:
 
 async def _fill(names: list[str]) -> None:
     async with quorate.Node(
-        "filler@127.0.0.1", cookie=COOKIE, cluster=names, weight=0, exports=[Thing]
+        "filler@127.0.0.1", cookie=COOKIE, cluster=names, preset=PRESET, weight=0, exports=[Thing]
     ) as node:
         await node.ready()
         for first in range(0, COUNT, 250):

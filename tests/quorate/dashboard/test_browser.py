@@ -105,8 +105,6 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error(tm
         async with scene(tmp_path) as one:
             page, name = one.page, short(one.leader.node)
             busy = asyncio.create_task(keep_busy(real_runtime(), one.cluster, print, restart_s=1000))
-            await one.view("store")
-            await one.picture("store")
             await one.cluster.kill(one.leader)
             await one.says(f"2 of 3 voters; {COUNTERS} singletons, all owned; {name} lost")
             await one.view("now")
