@@ -7,7 +7,7 @@ both lanes, because a firewall may drop only the quieter one.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Protocol
 
 from quorate.core.authentication.ident import Ident
@@ -188,7 +188,13 @@ class Link:
         def of(connection: Connection, counters: SenderCounters, queued_bytes: int) -> LaneStats:
             queued_bytes += connection.queued_bytes + connection.transport_bytes
             return LaneStats(
-                connection.bytes_sent, connection.bytes_received, queued_bytes, **asdict(counters)
+                connection.bytes_sent,
+                connection.bytes_received,
+                queued_bytes,
+                counters.messages_sent,
+                counters.suspended,
+                counters.refused,
+                counters.throttled_s,
             )
 
         return LinkStats(

@@ -20,6 +20,15 @@ ASKED_LIMIT = 25  # nodes that every view asks, the voters first
 OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view of the nodes
 RUNNING_S = 0.9  # between questions about mailboxes and checkpoints
 ACTION_S = 45.0
+_VITALS = (
+    "loop_delay_s",
+    "fsync_p99_s",
+    "memory_bytes",
+    "log_bytes",
+    "snapshot_bytes",
+    "snapshot_index",
+    "free_disk_bytes",
+)
 
 Document = dict[str, Any]
 
@@ -122,7 +131,9 @@ class Overview:
             often = (
                 query.view == "nodes" or node in self._voters or address in self._seeds or not self._voters
             )
-            answer = await self._peers[address].ask("pulse", fresh_s=FRESH_S if often else OTHERS_S)
+            answer = await self._peers[address].ask(
+                "pulse", query.view in ("nodes", "store"), fresh_s=FRESH_S if often else OTHERS_S
+            )
             if answer.current:
                 pulses[answer.value["node"]] = answer.value
                 if address in self._seeds:
@@ -305,7 +316,7 @@ class Overview:
         if last is None or last["version"][0] != pulse["version"][0] or last["node"] != pulse["node"]:
             rate = None
         elif (elapsed_s := pulse["clock"] - last["clock"]) > 0:
-            commits = pulse["vitals"]["commit_index"] - last["vitals"]["commit_index"]
+            commits = pulse["committed"] - last["committed"]
             rate = round(commits / elapsed_s, 1) if elapsed_s < 10 else None
         self._commits = pulse, rate
         return rate
@@ -375,16 +386,15 @@ def _node_summary(cluster: Cluster, node: str) -> Document:
 def _node_figures(cluster: Cluster, node: str) -> Document:
     member, pulse = cluster.facts["members"].get(node, {}), cluster.pulses.get(node, {})
     vitals, source = pulse.get("vitals", {}), cluster.source
-    committed = max(one["vitals"]["commit_index"] for one in cluster.pulses.values())
+    committed = max(one["committed"] for one in cluster.pulses.values())
     skew_s = 0.0 if node == source["node"] else source["skews"].get(node)
     if skew_s is None and source["node"] in pulse.get("skews", ()):
         skew_s = -pulse["skews"][source["node"]]
-    copied = ("loop_delay_s", "fsync_p99_s", "session_left_s", "memory_bytes", "log_bytes", "snapshot_bytes")
-    return {field: vitals.get(field) for field in (*copied, "snapshot_index", "free_disk_bytes")} | {
+    return {field: vitals.get(field) for field in _VITALS} | {
         "version": member.get("version") or None,
         "zone": member.get("zone") or None,
-        "processes": pulse.get("processes"),
-        "behind": committed - vitals["applied_index"] if vitals else None,
+        "session_left_s": pulse.get("session_left_s"),
+        "behind": committed - pulse["applied"] if pulse else None,
         "skew_s": skew_s,
     }
 

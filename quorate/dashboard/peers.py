@@ -9,14 +9,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.core import AdminClient, Clock, QuorateError, RemoteError, Timer, timeout
+from quorate.core import AdminClient, CallTimeout, Clock, QuorateError, RemoteError, Timer, timeout
 
 PATIENCE_S = 0.35  # for which a viewer waits for an answer
 FIRST_PATIENCE_S = 1.5  # the same for a node that has never been asked, which needs a handshake
 FRESH_S = 0.4  # for which an answer serves all viewers
 REQUEST_S = 5.0  # after which a request has failed, and the connection is made again
 UNUSED_S = 5.0  # after which an answer is forgotten, and a connection is closed
-REST = 200  # times as long as an expensive request took, before it is repeated
+REST = 500  # times as long as an expensive request took, before it is repeated
 
 TOO_OLD = "the node is still starting, or runs an older version of Quorate"
 
@@ -106,6 +106,8 @@ class Peer:
     async def _update(self, answer: Answer, op: str, args: tuple[object, ...]) -> None:
         try:
             answer.value, answer.error = await self.request(op, *args), None
+        except CallTimeout:
+            answer.error = CallTimeout(f"the node has not answered for {REQUEST_S:g} s")
         except QuorateError as error:
             unknown = isinstance(error, RemoteError) and "has no operation" in error.text
             answer.error = QuorateError(TOO_OLD) if unknown else error.with_traceback(None)

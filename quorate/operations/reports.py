@@ -6,6 +6,7 @@ for again only when the `version` in its pulse has changed.
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict
 from inspect import isawaitable
 from typing import Any, Protocol
 
@@ -28,6 +29,7 @@ log = logging.getLogger("quorate.node")
 ROWS_LIMIT = 200  # in one page
 MISSED_LIMIT = 2  # heartbeats in a row, before a peer counts as silent
 RECENT_S = 30.0  # for which a link that has ended is reported, although this node does not dial again
+VITALS_S = 2.0  # for which they are kept, because they cost more than all the rest of a pulse
 DRAIN_S = 30.0
 
 
@@ -55,6 +57,8 @@ class Reports:
         self._parts = parts
         self._survey = survey = parts.singletons.survey
         self._journal = Journal(node, parts.store, survey)
+        self._vitals: dict[str, Any] = {}
+        self._vitals_at = float("-inf")
         self._processes = processes = Processes(node)
         operations: dict[str, Callable[..., Any]] = {
             "pulse": self._pulse,
@@ -76,25 +80,28 @@ class Reports:
         self._journal.close()
         self._processes.close()
 
-    def _pulse(self) -> dict[str, Any]:
+    def _pulse(self, with_vitals: bool) -> dict[str, Any]:
         """What only this node knows about itself."""
-        status, health, vitals = self._parts.store.status(), self._parts.health(), self._parts.vitals()
-        links = self._parts.link_stats()
+        store, now, links = self._parts.store, self._node.runtime.clock.monotonic(), self._parts.link_stats()
+        status, left_s = store.status(), max(0.0, store.session.valid_for_s())
+        if with_vitals and now >= self._vitals_at + VITALS_S:
+            self._vitals_at, self._vitals = now, asdict(self._parts.vitals())
         return {
             "node": self._node.name,
             "version": [self._node.creation, self._survey.directory.version, self._journal.version],
-            "clock": self._node.runtime.clock.monotonic(),
-            "why": health.why,
+            "clock": now,
+            "why": self._parts.health().why,
             "engine": status.engine,
-            "role": status.role,
             "leader": status.leader,
             "term": status.term,
             "revision": status.revision,
+            "committed": status.commit_index,
+            "applied": status.applied_index,
             "keys": status.keys,
-            "session": status.session if vitals.session_left_s else 0,
+            "session": status.session if left_s else 0,
+            "session_left_s": left_s,
             "voters": status.voters,
-            "processes": len(self._node.kernel.cells),
-            "vitals": {field: getattr(vitals, field) for field in Vitals.__slots__},
+            "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links, status.voters),
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
         }
