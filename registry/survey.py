@@ -165,7 +165,7 @@ class Survey:
             for one, goal in filter(None, steps):
                 inside = self.inside(one.name)
                 if inside and (leaving is not None or goal is not None):
-                    empty = {"from": one.assigned, "to": goal, "count": 0, "names": []}
+                    empty: dict[str, Any] = {"from": one.assigned, "to": goal, "count": 0, "names": []}
                     move = moves.setdefault((one.assigned, goal), empty)
                     move["count"] += len(inside)
                     move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))

@@ -13,9 +13,10 @@ from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from inspect import CO_COROUTINE
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 from operator import not_
 from types import CodeType, FrameType
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from .ports import Clock
@@ -30,6 +31,24 @@ STEPS = ("Scheduler._turn", "TaskDriver._step", "InlineServerCell.call_inline", 
 
 # Until when blocks were reported. Each node of a loop has a monitor, and all of them see the same block.
 _REPORTED: WeakKeyDictionary[asyncio.AbstractEventLoop, float] = WeakKeyDictionary()
+
+
+class Call(NamedTuple):
+    """What is kept of a frame. The frame itself would keep the application's variables alive, and free them in the wrong thread."""
+
+    address: int
+    code: CodeType
+    line: int
+    module: str
+
+
+def calls_of(frame: FrameType | None) -> list[Call]:
+    """The stack, innermost call first. It does not read source files, because other threads would run in the meantime."""
+    calls = []
+    while frame is not None:
+        calls.append(Call(id(frame), frame.f_code, frame.f_lineno, str(frame.f_globals.get("__name__"))))
+        frame = frame.f_back
+    return calls
 
 
 class RealLoopMonitor:
@@ -48,7 +67,7 @@ class RealLoopMonitor:
         self._computed = self._computed_s()  # at the last check
         # Late checks that the loop did not cause: the time of the check before, and their own.
         self._late: tuple[tuple[float, float], ...] = ()
-        self._seen: tuple[float, list[tuple[CodeType, int]]] | None = None
+        self._seen: tuple[float, list[Call]] | None = None
         self._alive = threading.Event()
         self._stopped = threading.Event()
         self._collection_began = 0.0
@@ -114,10 +133,10 @@ class RealLoopMonitor:
         # Another thread had the interpreter lock, another program had the CPU, or this program was suspended.
         if idle:
             self._late = (*self._late[1 - LATE_LIMIT :], (self.tick, now))
-        frame = None if idle else sys._current_frames().get(self._watched)
-        if frame is not None and at_stack:
-            self._seen = (now, _own_frames(frame))
-        self._blocks.sample(frame, self.tick, now, computed - self._computed if late else 0.0)
+        calls = [] if idle else calls_of(sys._current_frames().get(self._watched))
+        if calls and at_stack:
+            self._seen = (now, _own_calls(calls))
+        self._blocks.sample(calls, self.tick, now, computed - self._computed if late else 0.0)
         self._computed = computed
         self.tick = now  # last, because code that sees a new tick then reads the stack
 
@@ -128,16 +147,16 @@ class _Block:
 
     began: float
     waited_s: float  # see `_run_queue_s`
-    task: "asyncio.Task[object] | None"
+    who: str
     seconds: float = 0.0
-    stack: tuple[tuple[CodeType, int], ...] = ()
+    stack: Sequence[Call] = ()
 
 
 class BlockReporter:
     """Reports a task or callback that blocks the loop and is no process. Create it on the loop.
 
     Only the time between two samples counts that show the same call, with no turn of the loop in between. So a loop that is busy
-    with many short callbacks blames none. Neither does time count in which the program was paused, waited for a CPU (on Linux),
+    with many short tasks blames none. (Calls of one plain callback that follow each other cannot always be told apart.) Neither does time count in which the program was paused, waited for a CPU (on Linux),
     collected garbage, or ran a slow step of a process.
     """
 
@@ -153,40 +172,38 @@ class BlockReporter:
         self._thread = threading.get_native_id()
         self._lock = threading.Lock()
         self._depth = _depth_of_task()  # the number of frames that run the loop, below each callback
-        self._last: tuple[FrameType, FrameType | None] | None = None  # the callback, and the step in it
+        self._last: tuple[object, object] | None = None  # what identifies the callback, and the step in it
         self._block: _Block | None = None  # that of `_last`
         self._longest: _Block | None = None
         # A timer that runs only if the loop turns while no check comes.
         self._marker: asyncio.TimerHandle | None = self._loop.call_later(2 * tick_s, self._unmark)
 
-    def sample(self, frame: FrameType | None, before: float, now: float, unseen_s: float) -> None:
-        """Called by the monitor's thread, with the loop's innermost frame; None if the program was paused since `before`.
+    def sample(self, calls: list[Call], before: float, now: float, unseen_s: float) -> None:
+        """Called by the monitor's thread, with the loop's stack, which is empty if the program was paused since `before`.
 
         If this check is late, `unseen_s` is the CPU time of the loop since then.
         """
-        frames: list[FrameType] = []
-        while frame is not None:
-            frames.append(frame)
-            frame = frame.f_back
+        who = _running_task(self._loop)
         with self._lock:
-            frames = frames[: max(0, len(frames) - self._depth)]
-            step = next((one for one in frames if one.f_code.co_qualname in STEPS), None)
-            last, self._last = self._last, (frames[-1], step) if frames else None
-            if last is not None and frames and last[0] is frames[-1]:
-                seconds = now - before if step is None or step is not last[1] else 0.0
+            calls = calls[: max(0, len(calls) - self._depth)]
+            step = next((one.address for one in calls if one.code.co_qualname in STEPS), None)
+            callback = next(
+                ((who, *one[:2]) for one in reversed(calls) if one.module != "asyncio.events"), None
+            )
+            last, self._last = self._last, (callback, step) if callback else None
+            if last is not None and last[0] == callback:
+                seconds = now - before if step is None or step != last[1] else 0.0
             else:
                 self._block = None
                 # Code that holds the interpreter lock is seen only once, at its end.
-                held = frames and step is None and self._marker is not None
+                held = calls and step is None and self._marker is not None
                 seconds = unseen_s - self._tick_s if held else 0.0
             if seconds > 0:
-                self._count(frames, now, seconds)
+                self._count(who, calls[:STACK_FRAMES_LIMIT], now, seconds)
 
-    def _count(self, frames: list[FrameType], now: float, seconds: float) -> None:
-        stack = tuple((one.f_code, one.f_lineno) for one in frames[:STACK_FRAMES_LIMIT])
+    def _count(self, who: str, stack: list[Call], now: float, seconds: float) -> None:
         if self._block is None:
-            task = asyncio.current_task(self._loop)
-            self._block = _Block(now - seconds, _run_queue_s(self._thread), task)
+            self._block = _Block(now - seconds, _run_queue_s(self._thread), who)
         self._block.seconds += seconds
         if seconds >= self._tick_s / 2 or not self._block.stack:
             self._block.stack = stack
@@ -211,8 +228,7 @@ class BlockReporter:
         self._marker = None
 
     def _report(self, block: _Block, seconds: float) -> None:
-        who = "a callback" if block.task is None else f"the task {block.task.get_name()!r}"
-        stack = _format(block.stack)
+        who, stack = block.who, _format(block.stack)
         self._log.warning(
             "%s blocked the event loop for at least %.3f s. Use `await asyncio.to_thread(...)` for blocking work. Stack:\n%s",
             who,
@@ -220,6 +236,11 @@ class BlockReporter:
             stack,
             extra={"quorate": {"event": "slow", "who": who, "seconds": seconds, "stack": stack}},
         )
+
+
+def _running_task(loop: asyncio.AbstractEventLoop) -> str:
+    task = asyncio.current_task(loop)
+    return "one or more callbacks" if task is None else f"the task {task.get_name()!r}"
 
 
 def _depth_of_task() -> int:
@@ -237,8 +258,10 @@ def _run_queue_s(thread: int) -> float:
         return 0.0
 
 
-def _format(frames: Sequence[tuple[CodeType, int]]) -> str:
-    places = [traceback.FrameSummary(code.co_filename, line, code.co_name) for code, line in reversed(frames)]
+def _format(calls: Sequence[Call]) -> str:
+    places = [
+        traceback.FrameSummary(one.code.co_filename, one.line, one.code.co_name) for one in reversed(calls)
+    ]
     return "".join(traceback.StackSummary.from_list(places).format())
 
 
@@ -261,16 +284,7 @@ def _own_time_source(clock: Clock) -> Callable[[], float]:
     return had_s
 
 
-def _own_frames(frame: FrameType) -> list[tuple[CodeType, int]]:
-    """The stack, innermost frame first, down to where this library called the user's code.
-
-    It does not read source files, because other threads would run in the meantime.
-    """
-    frames: list[tuple[CodeType, int]] = []
-    outer: FrameType | None = frame
-    while outer is not None and len(frames) < STACK_FRAMES_LIMIT:
-        if frames and str(outer.f_globals.get("__name__")).startswith("quorate.core."):
-            break
-        frames.append((outer.f_code, outer.f_lineno))
-        outer = outer.f_back
-    return frames
+def _own_calls(calls: list[Call]) -> list[Call]:
+    """The innermost calls, down to where this library called the user's code."""
+    outer = takewhile(lambda call: not call.module.startswith("quorate.core."), calls[1:STACK_FRAMES_LIMIT])
+    return [calls[0], *outer]

@@ -140,7 +140,7 @@ class Summaries:
         self._series: dict[Hashable, _Series] = {}
 
     def about(self, logger: str, subject: Subject, kind: Hashable = None) -> "SubjectLogger":
-        """A logger for records about `subject`. A series has one format string, one type of exception, and one `kind`."""
+        """A logger for records about `subject`. A series has one format string, one type and place of exception, and one `kind`."""
         return SubjectLogger(self, SafeLogger(logger), subject, kind)
 
     def counted(
@@ -218,12 +218,18 @@ class SubjectLogger:
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         if level >= logging.WARNING and self._subject.name is not None:
-            key = text, type(options.get("exc_info")).__qualname__, self._kind
+            key = text, _origin(options.get("exc_info")), self._kind
             if self._summaries.counted(key, self._logger, level, text, args, self._subject):
                 level = logging.DEBUG
         if self._logger.is_enabled(level):
             extra = self._subject.fields() | options.get("extra", {})
             self._logger._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
+
+
+def _origin(error: object) -> Hashable:
+    """The type of an exception, and the line that raised it."""
+    places = list(traceback.walk_tb(error.__traceback__)) if isinstance(error, BaseException) else []
+    return type(error).__qualname__, *[(frame.f_code.co_filename, line) for frame, line in places[-1:]]
 
 
 def _first_line(text: str, args: tuple[object, ...]) -> str:

@@ -15,10 +15,11 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Coroutine
-from datetime import datetime
+from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Any
 
-from apscheduler.events import EVENT_JOB_MAX_INSTANCES, JobSubmissionEvent
+from apscheduler.events import EVENT_JOB_ADDED, EVENT_JOB_MAX_INSTANCES, JobEvent, JobSubmissionEvent
 from apscheduler.executors.base import MaxInstancesReachedError
 from apscheduler.job import Job
 from apscheduler.jobstores.base import JobLookupError
@@ -45,21 +46,30 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
     def __init__(self, name: str, **options: Any) -> None:
         self._name = name
         self._tenure: Tenure | None = None
+        self._last_runs: dict[str, datetime] = {}  # at the takeover, of jobs that have not been added yet
+        self._unrecorded: dict[
+            str, tuple[Any, Job, list[datetime]]
+        ] = {}  # runs that were due when the name was lost
         self._tasks: set[asyncio.Task[None]] = set()
         super().__init__(**options)
 
     async def open(self, node: Node) -> None:
         """Start as a standby, on the event loop of an open node. Returns without waiting for the name."""
         super().start()
+        self.add_listener(self._added, EVENT_JOB_ADDED)
         self._spawn(compete(node, self._name, self._take_over))
 
     async def close(self) -> None:
         """Release the name and shut down. As with `shutdown`, running `async def` jobs are cancelled."""
-        self._tenure = None
-        self.shutdown()
-        for task in self._tasks:
-            task.cancel()
+        if self.running:
+            self.shutdown()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def shutdown(self, wait: bool = True) -> None:
+        """Like `close`, but it returns before the name is released."""
+        super().shutdown(wait)
+        self._tenure = None
+        self._eventloop.call_soon_threadsafe(lambda: [task.cancel() for task in self._tasks])
 
     def start(self, paused: bool = False) -> None:
         """Raises `ConfigError`, because this scheduler needs a node."""
@@ -82,29 +92,48 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
 
     async def _take_over(self, tenure: Tenure) -> None:
         """Continue each job after its last run in any process."""
-        last_runs = await tenure.last_runs()
+        self._last_runs = await tenure.last_runs()
+        unrecorded = [  # the schedule has moved past these, and no record leads back to them
+            (executor, job, times)
+            for executor, job, times in self._unrecorded.values()
+            if (last := self._last_runs.get(job.id)) is None
+            or (last < times[-1] and self.get_job(job.id) is None)
+        ]
+        self._unrecorded.clear()
         for job in self.get_jobs():
-            if job.next_run_time is not None and (last := last_runs.get(job.id)) is not None:
-                following = await _first_after(job, last, datetime.now(self.timezone))
-                try:
-                    if following is not None:
-                        job.modify(next_run_time=following)
-                    elif job.next_run_time <= last:
-                        job.remove()
-                except JobLookupError:
-                    pass  # the application has removed it meanwhile
+            await self._continue(job.id)
         self._tenure = tenure
+        for run in unrecorded:
+            self._spawn(self._submit(tenure, *run))
         self.wakeup()
 
+    def _added(self, event: JobEvent) -> None:
+        if event.job_id in self._last_runs:
+            self._eventloop.call_soon_threadsafe(lambda: self._spawn(self._continue(event.job_id)))
+
+    async def _continue(self, id: str) -> None:
+        job, last = self.get_job(id), self._last_runs.pop(id, None)
+        if job is None or job.next_run_time is None or last is None:
+            return
+        following = await _first_after(job, last, datetime.now(self.timezone))
+        with suppress(JobLookupError):  # the application has removed it meanwhile
+            if following is not None:
+                job.modify(next_run_time=following)
+            elif job.next_run_time <= last:
+                job.remove()
+
     async def _submit(self, tenure: Tenure, executor: Any, job: Job, times: list[datetime]) -> None:
-        if await tenure.record(job.id, times[-1]):
-            try:
-                executor.submit_job(job, times)
-            except MaxInstancesReachedError:
-                log.warning("the job %s is not run for %s: it is still running", job.id, times[-1])
-                self._dispatch_event(
-                    JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, job.id, job._jobstore_alias, times)
-                )
+        if not await tenure.record(job.id, times[-1]):
+            if not tenure.claim.valid():
+                self._unrecorded[job.id] = executor, job, times
+            return
+        try:
+            executor.submit_job(job, times)
+        except MaxInstancesReachedError:
+            log.warning("the job %s is not run for %s: it is still running", job.id, times[-1])
+            self._dispatch_event(
+                JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, job.id, job._jobstore_alias, times)
+            )
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
@@ -152,7 +181,10 @@ async def _first_after(job: Job, last: datetime, now: datetime) -> datetime | No
     """The first time of a job after `last`, or the first of the latest `CATCH_UP_LIMIT` that are due."""
     due: deque[datetime] = deque(maxlen=CATCH_UP_LIMIT)
     at: datetime | None = last
-    while (at := job.trigger.get_next_fire_time(at, now)) is not None and at <= now:
+    later = max(
+        now, last + timedelta(microseconds=1)
+    )  # from an earlier time, a trigger would find the last run again
+    while (at := job.trigger.get_next_fire_time(at, later)) is not None and at <= now:
         due.append(at)
         await asyncio.sleep(0)  # there may be millions, and the node needs the loop to keep its session
     return due[0] if due else at

@@ -30,14 +30,14 @@ POLL_S = 0.25  # how often a standby looks whether it has taken over
 class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
     """Sends the tasks of `beat_schedule` while it owns the name. The cluster keeps their last runs, so there is no file.
 
-    Its node runs in a thread. Creating it raises `ConfigError`, and what entering `quorate.connect` raises.
+    Its node runs in a thread. Creating it raises `ConfigError`, and its first `tick` what entering `quorate.connect` raises.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._stack = ExitStack()
         self._won: tuple[Tenure, dict[str, datetime]] | None = None  # only the node's thread uses it
         self._tenure: Tenure | None = None  # that to which the entries belong
-        self._ticking = False
+        self._connected = self._ticking = False
         super().__init__(*args, **kwargs)
 
     @property
@@ -46,7 +46,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         return f"    . name -> {self._name}"
 
     def setup_schedule(self) -> None:
-        """Read the schedule, connect, and begin to wait for the name."""
+        """Read the schedule and the settings."""
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
         cluster = self._setting("quorate_cluster")
@@ -55,8 +55,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
                 "beat does not know the cluster: set quorate_cluster in the Celery app, or QUORATE_CLUSTER, "
                 "to some of its nodes, such as a@10.0.0.1:9101,b@10.0.0.2:9101"
             )
-        nodes = [one.strip() for one in cluster.split(",")] if isinstance(cluster, str) else cluster
-        connection = connect(nodes, preset=self._setting("quorate_preset") or "lan")
+        self._nodes = [one.strip() for one in cluster.split(",")] if isinstance(cluster, str) else cluster
+
+    def _connect(self) -> None:
+        """Not in `__init__`: until that has returned, beat's signal handler would create a second scheduler to close it."""
+        self._connected = True
+        connection = connect(self._nodes, preset=self._setting("quorate_preset") or "lan")
         self._client = self._stack.enter_context(connection)
         self._client.run(self._begin())
         self._stack.callback(lambda: self._client.run(self._end()))
@@ -65,6 +69,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         """Send one task that is due, if this process owns the name. Returns the seconds until the next call."""
         self._ticking = True
         try:
+            if not self._connected:
+                self._connect()
             if (won := self._client.run(self._current())) is None:
                 return POLL_S
             if won[0] is not self._tenure:

@@ -13,7 +13,7 @@ import pytest
 
 from quorate.core import GenServer, GenStatem, ProcessConfig, ProcessNode, real_runtime
 from quorate.core.runtime import loop_monitor
-from quorate.core.runtime.loop_monitor import BlockReporter
+from quorate.core.runtime.loop_monitor import BlockReporter, calls_of
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from tests.core.nodes import LOOPS, A, B, World, run_on
 from tests.support import ManualClock
@@ -31,7 +31,9 @@ class Watch:
         before = self.clock.monotonic()
         self.clock.skip(after_s)
         for reporter in self.reporters:
-            reporter.sample(None if paused else sys._getframe(1), before, self.clock.monotonic(), unseen_s)
+            reporter.sample(
+                [] if paused else calls_of(sys._getframe(1)), before, self.clock.monotonic(), unseen_s
+            )
 
     def block(self) -> None:
         for _ in range(9):
@@ -74,16 +76,39 @@ def test_a_task_and_a_callback_are_reported_once_with_their_stacks(run: Run) -> 
         assert "in block" in watch.caplog.text
         assert "run_on" not in watch.caplog.text
         asyncio.get_running_loop().call_soon(watch.block)
-        assert (await watch.reports())[1:] == [("a callback", 2.0)]
+        assert (await watch.reports())[1:] == [("one or more callbacks", 2.0)]
 
     run(main)
 
 
-def test_many_short_callbacks_in_one_turn_are_not_blamed(run: Run) -> None:
+def test_many_short_tasks_and_callbacks_in_one_turn_are_not_blamed(run: Run) -> None:
+    async def short(watch: Watch) -> None:
+        watch.look()
+
     async def main(watch: Watch) -> None:
-        for _ in range(20):
+        await asyncio.gather(*(short(watch) for _ in range(20)))
+        for _ in range(10):
             asyncio.get_running_loop().call_soon(lambda: watch.look())
+            asyncio.get_running_loop().call_soon(watch.look)
         assert await watch.reports() == []
+
+    run(main)
+
+
+def test_the_variables_of_a_task_that_was_sampled_are_freed_when_it_ends(run: Run) -> None:
+    freed: list[str] = []
+
+    class File:
+        def __del__(self) -> None:
+            freed.append("file")
+
+    async def write(watch: Watch) -> None:
+        _file = File()
+        watch.block()
+
+    async def main(watch: Watch) -> None:
+        await asyncio.create_task(write(watch))
+        assert freed == ["file"]
 
     run(main)
 

@@ -59,3 +59,18 @@ def test_summarised_records_are_written_at_debug_and_their_names_are_limited(
     assert [record.levelname for record in rest] == ["DEBUG"] * (NAMES_LIMIT + 1)
     facts = vars(summary)["quorate"]
     assert (facts["count"], len(facts["names"])) == (NAMES_LIMIT + 1, NAMES_LIMIT)
+
+
+def test_errors_of_one_type_from_different_places_are_not_summarised(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    summaries = Summaries(ManualClock())
+    failures = {
+        "first": lambda: int("bad input"),
+        "second": lambda: int("corrupt"),
+    }
+    for name, fail in failures.items():
+        with pytest.raises(ValueError) as raised:
+            fail()
+        summaries.about("quorate.test", Subject("a", name)).error("%s crashed", name, exc_info=raised.value)
+    assert caplog.messages == ["first crashed", "second crashed"]

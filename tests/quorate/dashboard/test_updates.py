@@ -25,10 +25,10 @@ def changed(document: Any, assignments: Iterable[Any]) -> Any:
     root = [copy.deepcopy(document)]
     for path, value in assignments:
         part: Any = root
-        *keys, last = [0, *path]
-        for key in keys:
+        keys = [0, *path]
+        for key in keys[:-1]:
             part = part[key]
-        part[last] = value
+        part[keys[-1]] = value
     return root[0]
 
 

@@ -12,7 +12,7 @@ import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MAX_INSTANCES
 
 from quorate import ConfigError, Node, connect
-from quorate.integrations.apscheduler import CATCH_UP_LIMIT, Scheduler
+from quorate.integrations.apscheduler import CATCH_UP_LIMIT, Scheduler, _first_after
 from quorate.integrations.tenure import Tenure
 from tests.support import run
 
@@ -147,3 +147,60 @@ def test_a_program_without_an_event_loop_runs_plain_functions(tmp_path: Path) ->
         scheduler.add_job(ran.set, id="job")
         assert ran.wait(60)
         cluster.run(scheduler.close())
+
+
+def test_a_run_that_could_not_be_recorded_starts_when_the_name_is_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    record, outages = Tenure.record, ["one"]
+
+    async def after_an_outage(tenure: Tenure, job: str, at: datetime) -> bool:
+        if job == "job" and outages and outages.pop():
+            await tenure._node.registry.unregister(tenure.claim)
+        return await record(tenure, job, at)
+
+    async def main() -> None:
+        monkeypatch.setattr(Tenure, "record", after_an_outage)
+        async with two() as (first, second):
+            await second.scheduler.close()
+            first.scheduler.add_job(nothing, id="job")
+            await until(
+                lambda: not outages and first.scheduler._tenure and first.scheduler._tenure.claim.valid()
+            )
+            await first.settled("again")
+            assert list(first.runs) == ["job"]
+            await first.scheduler.close()
+
+    run(main())
+
+
+def test_a_job_that_is_added_after_the_takeover_continues_after_its_last_run() -> None:
+    async def main() -> None:
+        last = datetime.now(UTC).replace(microsecond=0) - HOUR - timedelta(seconds=5)
+        async with two(job_defaults={"misfire_grace_time": None}) as (first, second):
+            first.scheduler.add_job(nothing, "date", run_date=last, id="job")
+            await first.settled("first")
+            await first.scheduler.close()
+            await second.settled("second")
+            second.scheduler.add_job(nothing, "interval", hours=1, id="job")
+            await second.settled("added")
+            await second.settled("continued")
+            assert second.runs == {"job": [last + HOUR]}
+
+    run(main())
+
+
+def test_shutdown_releases_the_name() -> None:
+    async def main() -> None:
+        async with two() as (first, second):
+            first.scheduler.shutdown()
+            await asyncio.wait_for(second.settled("second"), 30)
+
+    run(main())
+
+
+def test_a_clock_that_is_behind_does_not_repeat_a_run_with_jitter() -> None:
+    seven = datetime(2026, 1, 1, 7, tzinfo=UTC)
+    job = Scheduler("jobs", timezone=UTC).add_job(nothing, "cron", hour=7, jitter=60, id="job")
+    following = run(_first_after(job, seven + timedelta(seconds=1), now=seven - timedelta(seconds=1)))
+    assert following is not None and following.day == 2

@@ -108,3 +108,13 @@ def test_the_banner_needs_no_cluster_and_settings_may_have_the_prefix_of_django(
     app = Celery("tests", set_as_current=False)
     app.config_from_object({"CELERY_QUORATE_NAME": "billing"}, namespace="CELERY")
     assert Scheduler(app, lazy=True).info.endswith("billing")
+
+
+def test_creating_it_does_not_connect_because_beat_may_do_that_in_its_signal_handler(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("QUORATE_CLUSTER", "a@127.0.0.1:1")
+    monkeypatch.setattr(
+        "quorate.integrations.celery.connect", lambda *args, **options: pytest.fail("it connects")
+    )
+    Beat().close()
