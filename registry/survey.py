@@ -21,7 +21,7 @@ from .placement.forecast import forecast
 from .records.keys import decode_name, holds_singletons, is_partition
 from .records.members import Member
 from .records.statuses import status_of
-from .records.timeline import Change
+from .records.timeline import Change, Reason
 from .singletons.host import Host
 from .singletons.ownership_machine import Phase
 
@@ -29,6 +29,7 @@ T = TypeVar("T")
 
 AT_ONCE = 1000  # singletons that one turn of the loop looks at: a millisecond or two
 PLANNED_AT_ONCE = 200  # the same for a forecast
+OFTEN, OFTEN_S = 3, 600.0  # a singleton restarts often if its process has ended so many times in this time
 EXAMPLES = 5  # names for each kind of move in a forecast
 ARCS = 180  # into which the ring is divided for a drawing
 NEW_NODE = "a new node"  # the name of the node that a forecast adds
@@ -50,6 +51,8 @@ class Survey:
         kinds: Counter[str] = Counter()
         states: Counter[str] = Counter()
         nodes: Counter[str] = Counter()
+        restarting: list[float] = []
+        changes_of, since = self.directory.timeline.changes, self._host.clock.wall() - OFTEN_S
         async for some in self._all():
             for name, placed in some:
                 kinds["partitions" if is_partition(name) else "singletons"] += 1
@@ -57,11 +60,19 @@ class Survey:
                 states[state] += 1
                 if node is not None:
                     nodes[node] += 1
+                if state != FAILING and (changes := changes_of.get(placed)) and changes[-1].restarts >= OFTEN:
+                    crashes = [one.at for one in changes if one.node is None and one.reason is Reason.EXITED]
+                    restarting += [
+                        at + OFTEN_S
+                        for at in crashes[-OFTEN : 1 - OFTEN]
+                        if len(crashes) >= OFTEN and at > since
+                    ]
         return {
             "singletons": kinds["singletons"],
             "partitions": kinds["partitions"],
             "states": {state: states[state] for state in _URGENCY},
             "nodes": dict(nodes),
+            "restarting": {"count": len(restarting), "until": max(restarting, default=0.0)},
         }
 
     async def page(
@@ -164,10 +175,23 @@ class Survey:
         async for steps in _slices(forecast(members, wanted), PLANNED_AT_ONCE):
             for one, goal in filter(None, steps):
                 inside = self.inside(one.name)
-                if inside and (leaving is not None or goal is not None):
-                    empty: dict[str, Any] = {"from": one.assigned, "to": goal, "count": 0, "names": []}
+                want = self.directory.wants.get(one.name)
+                if (
+                    inside
+                    and want is not None
+                    and not want.paused
+                    and (leaving is not None or goal is not None)
+                ):
+                    empty: dict[str, Any] = {
+                        "from": one.assigned,
+                        "to": goal,
+                        "count": 0,
+                        "pinned": 0,
+                        "names": [],
+                    }
                     move = moves.setdefault((one.assigned, goal), empty)
                     move["count"] += len(inside)
+                    move["pinned"] += len(inside) * (one.pin is not None and one.pin == one.assigned)
                     move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))
         return {"moves": sorted(moves.values(), key=lambda move: -move["count"])}
 

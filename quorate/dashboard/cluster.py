@@ -10,6 +10,7 @@ from typing import Any
 from quorate.cluster_store import REPLICATED
 
 RECENT_S = 3600.0  # for which a lost node is mentioned, unless it is a voter
+STALLED_S = 3.0  # without a commit, while writes wait
 LISTED = 3  # nodes in a sentence
 
 OK, WARNING, CRITICAL = "ok", "warning", "critical"
@@ -39,7 +40,11 @@ class Cluster:
     @cached_property
     def nodes(self) -> list[str]:
         """The voters, the other members, and then nodes that were lost recently."""
-        lost = [node for node, loss in self.facts["lost"].items() if self.now - loss["at"] < RECENT_S]
+        lost = [
+            node
+            for node, loss in self.facts["lost"].items()
+            if loss["kind"] == "lost" and self.now - loss["at"] < RECENT_S
+        ]
         members = sorted({*self.facts["members"], *self.pulses})
         return list(dict.fromkeys([*self.voters, *members, *reversed(lost)]))
 
@@ -53,8 +58,9 @@ class Cluster:
     def short(self, node: str) -> str:
         return self.short_names.get(node, node)
 
-    def shortened(self, text: str, node: str | None) -> str:
-        return text if node is None else text.replace(node, self.short(node))
+    def shortened(self, text: str) -> str:
+        """A reason, with the short names of its nodes."""
+        return " ".join(map(self.short, text.split(" ")))
 
     def state(self, node: str) -> str:
         """One of member, cordoned, draining, suspect (it has a session, but does not work or answer) and lost."""
@@ -68,6 +74,19 @@ class Cluster:
     def works(self, node: str) -> bool:
         return self.state(node) not in ("lost", "suspect")
 
+    @property
+    def stalled_s(self) -> float:
+        """For how long the leader has not been able to commit, if that is unusually long; else 0."""
+        waited_s: float = self.pulses.get(self.source["leader"], {}).get("commit_wait_s", 0.0)
+        return waited_s if waited_s > STALLED_S else 0.0
+
+    def connected(self, node: str, peer: str) -> bool:
+        """Whether neither of two nodes reports trouble with its link to the other."""
+        pairs = (node, peer), (peer, node)
+        return all(
+            self.pulses.get(one, {}).get("hears", {}).get(other, "yes") == "yes" for one, other in pairs
+        )
+
     def status(self, utc_offset_s: int) -> dict[str, str]:
         """The level, and the sentence: "2 of 3 voters; 41 singletons, all owned; b lost 02:58:10, 12 moved"."""
         if not self.source["session"]:
@@ -77,6 +96,9 @@ class Cluster:
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
         parts = [self._majority(), self._singletons(), *self._troubles(utc_offset_s)]
+        if self.stalled_s:
+            text = f"Nothing has been committed for {self.stalled_s:.0f} s, although writes wait"
+            return {"level": CRITICAL, "text": "; ".join([text, *(text for text, _ in parts)])}
         return {
             "level": OK if all(well for _, well in parts) else WARNING,
             "text": "; ".join(text for text, _ in parts),
@@ -106,6 +128,7 @@ class Cluster:
             "failing": states["failing"],
             "without an owner": states["waiting"],
             "on a suspect node": doubtful,
+            "restarting often": census["restarting"]["count"] * (self.now < census["restarting"]["until"]),
         }
         facts = [
             f"{count:,} {what}" for what, count in (troubles | {"paused": states["paused"]}).items() if count
@@ -133,7 +156,7 @@ class Cluster:
         )
         for node in lost[:LISTED]:
             at, moved = losses[node]["at"], losses[node]["moved"]
-            text = f"{self.short(node)} lost {time_of(at, self.now, utc_offset_s)}"
+            text = f"{self.short(node)} {losses[node]['kind']} {time_of(at, self.now, utc_offset_s)}"
             yield text + f", {moved:,} moved" * bool(moved), node not in self.voters
         if len(lost) > LISTED:
             yield f"{len(lost) - LISTED} more lost", True
@@ -169,7 +192,7 @@ class Cluster:
             "cordoned": f"{who} was cordoned",
             "uncordoned": f"{who} was uncordoned",
             "leads": f"{who} became the leader",
-            "deposed": f"{who} stopped leading",
+            "failed": f"{what} failed to start on {who}",
             "started": f"{what} started on {to}",
             "stopped": f"{what} stopped on {who}",
             "moved": f"{what} moved from {who} to {to}",
@@ -177,8 +200,8 @@ class Cluster:
         return {
             "at": event["at"],
             "kind": kind,
-            "text": text,
-            "reason": self.shortened(event["reason"], node),
+            "text": text + f", {event['times']:,} times" * (event["times"] > count),
+            "reason": "the cluster keeps trying" if kind == "failed" else self.shortened(event["reason"]),
             "names": names if count > 1 else [],
             "count": count,
         }

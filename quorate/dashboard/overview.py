@@ -11,7 +11,8 @@ from typing import Any
 from quorate.core import ConfigError, QuorateError, RemoteError
 from quorate.registry.survey import NEW_NODE
 
-from .cluster import CRITICAL, OK, WARNING, Cluster, Pulse, best_informed, counted
+from .cluster import CRITICAL, Cluster, Pulse, best_informed, counted
+from .drain import verdict
 from .names import Names
 from .peers import FRESH_S, Peer, Peers
 from .query import Query
@@ -194,7 +195,7 @@ class Overview:
         await asyncio.gather(*(self._add_running(cluster, owner, some) for owner, some in by_owner.items()))
         if detail is not None:
             detail["changes"] = [
-                one | {"reason": _shortened(cluster, one["reason"])} for one in detail["changes"]
+                one | {"reason": cluster.shortened(one["reason"])} for one in detail["changes"]
             ]
         return {"total": page["total"], "offset": query.offset, "rows": rows, "open": detail}
 
@@ -238,7 +239,7 @@ class Overview:
         return {"total": len(cluster.nodes), "offset": query.offset, "rows": rows, "hears": hears}
 
     async def _view_processes(self, cluster: Cluster, query: Query) -> Document:
-        node = _chosen(cluster, query) or cluster.source["node"]
+        node = _chosen(cluster, query) or query.node or cluster.source["node"]
         found: Document = {
             "node": node,
             "problem": cluster.problems.get(node),
@@ -269,15 +270,23 @@ class Overview:
 
     async def _view_ring(self, cluster: Cluster, query: Query) -> Document:
         members, owned = cluster.facts["members"], cluster.facts["census"]["nodes"]
-        weights = {node: 0 if one["draining"] else one["weight"] for node, one in members.items()}
+        weights = {
+            node: 0 if one["draining"] or one["cordoned"] else one["weight"] for node, one in members.items()
+        }
+        kept = {
+            node: owned.get(node, 0)
+            for node, one in members.items()
+            if one["cordoned"] and not one["draining"]
+        }
         weight, count = sum(weights.values()) or 1, sum(owned.values()) or 1
+        movable = 1 - sum(kept.values()) / count
         rows = [
             {
                 "node": node,
                 "weight": members[node]["weight"],
                 "owned": owned.get(node, 0),
                 "share": owned.get(node, 0) / count,
-                "fair_share": weights[node] / weight,
+                "fair_share": kept.get(node, 0) / count + movable * weights[node] / weight,
             }
             for node in cluster.nodes
             if node in members and (members[node]["weight"] or node in owned)
@@ -322,25 +331,18 @@ class Overview:
         return rate
 
     async def _view_drain(self, cluster: Cluster, query: Query) -> Document:
-        node = _chosen(cluster, query) or cluster.nodes[0]
+        node = _chosen(cluster, query) if query.node else cluster.nodes[0]
+        if node is None:
+            return {
+                "node": None,
+                "level": CRITICAL,
+                "verdict": f"There is no node {query.node}",
+                "checks": [],
+                "moves": [],
+            }
         moves = await self._moves(cluster, node)
         moves = moves and [move for move in moves if move["from"] == node]
-        checks = _drain_checks(cluster, node, moves)
-        level = next(
-            (one for one in (CRITICAL, WARNING) if any(check["level"] == one for check in checks)), OK
-        )
-        verdict = {
-            OK: "It is safe to drain",
-            WARNING: "Look twice before you drain",
-            CRITICAL: "Do not drain",
-        }[level]
-        return {
-            "node": node,
-            "level": level,
-            "verdict": f"{verdict} {cluster.short(node)}",
-            "checks": checks,
-            "moves": moves,
-        }
+        return {"node": node, **verdict(cluster, node, moves), "moves": moves}
 
     def _shown(self, names: Sequence[str]) -> list[Any]:
         return [self._names.shown(name) for name in names]
@@ -358,10 +360,6 @@ def _shown_nodes(cluster: Cluster, query: Query) -> list[str]:
     if query.view == "nodes":
         return cluster.nodes[query.offset : query.offset + min(query.limit, ASKED_LIMIT)]
     return list(filter(None, [_chosen(cluster, query)]))
-
-
-def _shortened(cluster: Cluster, text: str) -> str:
-    return " ".join(cluster.short(word) for word in text.split(" "))
 
 
 def _has_log(cluster: Cluster, node: str) -> bool:
@@ -397,50 +395,3 @@ def _node_figures(cluster: Cluster, node: str) -> Document:
         "behind": committed - pulse["applied"] if pulse else None,
         "skew_s": skew_s,
     }
-
-
-def _drain_checks(cluster: Cluster, node: str, moves: list[Document] | None) -> list[dict[str, str]]:
-    """What an operator should know before a node stops."""
-    name, voters = cluster.short(node), cluster.voters
-    checks: list[tuple[str, str]] = []
-    if not cluster.source["session"]:
-        checks.append((CRITICAL, "No node that answers has a quorum, so nothing can be handed over."))
-    if not cluster.works(node):
-        checks.append(
-            (WARNING, f"{name} is {cluster.state(node)}, so it may not be able to hand anything over.")
-        )
-    left, needed = (
-        sum(cluster.works(one) and cluster.state(one) != "draining" for one in voters if one != node),
-        len(voters) // 2 + 1,
-    )
-    remain = f"{left} of {counted(len(voters), 'voter')} would remain, and {needed} {'is' if needed == 1 else 'are'} needed"
-    if node not in voters:
-        checks.append((OK, f"{name} has no vote, so the majority does not depend on it."))
-    elif left < needed:
-        checks.append((CRITICAL, f"No majority: {remain}. All singletons would stop when {name} does."))
-    else:
-        checks.append(
-            (OK, f"A majority remains: {remain}." + " No further voter may fail." * (left == needed))
-        )
-    if node == cluster.source["leader"] and left:
-        checks.append((OK, f"{name} leads, and would pass that on first."))
-    if moves is None:
-        checks.append((WARNING, "The moves are still being worked out."))
-        return [{"level": level, "text": text} for level, text in checks]
-    moved = sum(move["count"] for move in moves if move["to"])
-    if stranded := sum(move["count"] for move in moves if not move["to"]):
-        checks.append(
-            (CRITICAL, f"{counted(stranded, 'singleton')} would stop, because no other node can take over.")
-        )
-    if doubtful := [move["to"] for move in moves if move["to"] and not cluster.works(move["to"])]:
-        checks.append((WARNING, f"Some would go to a suspect node: {cluster.listed(doubtful)}."))
-    if moved or not stranded:
-        checks.append(
-            (
-                OK,
-                f"{counted(moved, 'singleton')} would move to other nodes."
-                if moved
-                else f"{name} owns nothing.",
-            )
-        )
-    return [{"level": level, "text": text} for level, text in checks]

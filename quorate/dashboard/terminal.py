@@ -1,9 +1,11 @@
 """Draws the document of a view as text, for `quorate top`. Everything fits into 80 columns."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from rich.console import Group, RenderableType
+from rich.console import Console, ConsoleOptions, Group, RenderableType
+from rich.measure import Measurement
 from rich.table import Table
 from rich.text import Text
 
@@ -117,7 +119,7 @@ class Drawing:
         for number, (node, heard) in enumerate(data["hears"].items(), 1):
             words = ["" if peer == node else (heard or {}).get(peer, "unknown") for peer in data["hears"]]
             marks = [Text(_HEARD.get(word, " "), _STYLE_OF.get(word, "")) for word in words]
-            grid.add_row(text(f"{number:>2} {self._node(node)}"[:28]), *marks)
+            grid.add_row(text(f"{number:>2} {(self._node(node) or '')[-25:]}"), *marks)
         yield grid
 
     def _processes(self, data: Row) -> Iterable[RenderableType]:
@@ -230,8 +232,8 @@ class Drawing:
             return Text("Working it out..." if moves is None else "Nothing would move.", "dim")
         return self._table(
             moves,
-            ("from", lambda move: self._node(move["from"])),
-            ("to", lambda move: self._node(move["to"]) or Text("nowhere", "red")),
+            ("*from", lambda move: self._node(move["from"])),
+            ("*to", lambda move: self._node(move["to"]) or Text("nowhere", "red")),
             (">about", lambda move: move["count"]),
             ("*such as", lambda move: ", ".join(move["names"])),
         )
@@ -253,9 +255,7 @@ class Drawing:
             )
         for index, row in enumerate(rows):
             cells = [value if isinstance(value := cell(row), Text) else text(value) for _, cell in columns]
-            for one in cells:
-                one.no_wrap, one.overflow = True, "ellipsis"
-            table.add_row(*cells, style="reverse" if index == cursor else None)
+            table.add_row(*map(_Line, cells), style="reverse" if index == cursor else None)
         return table
 
     def _node(self, node: str | None) -> str | None:
@@ -263,6 +263,23 @@ class Drawing:
 
     def _time(self, at: float | None) -> str:
         return "earlier" if at is None else time_of(at, self._document["at"], self._query.utc_offset_s)
+
+
+@dataclass(frozen=True, slots=True)
+class _Line:
+    """A cell of one line. If it is too long, its middle is left out, because names tend to differ at their end."""
+
+    text: Text
+
+    def __rich_measure__(self, console: Console, options: ConsoleOptions) -> Measurement:
+        return Measurement(1, self.text.cell_len)
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterable[Text]:
+        line, width = self.text, options.max_width
+        if line.cell_len > width > 2:
+            line = line[: width // 3] + "…" + line[width // 3 + 1 - width :]
+        line.no_wrap = True
+        yield line
 
 
 def _word(word: str) -> Text:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorate.consensus import Store, Timing
+from quorate.consensus import RaftStore, Store, Timing
 from quorate.registry import Singletons, StateStore
 from quorate.registry.states.voters import VoterStates
 
@@ -42,6 +42,8 @@ def health_of(
         why = "the node is still starting"
     elif singletons.draining:
         why = "the node is draining: it hands its singletons over, and takes no others"
+    elif isinstance(store, RaftStore) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
+        why = f"the voters have committed nothing for {waited_s:.0f} s, although writes wait. Look at their disks"
     else:
         why = _why_behind(store, timing)
     if not why and isinstance(states, VoterStates):

@@ -17,6 +17,7 @@ class Vitals:
       is still running counts too. None if there was none.
     * `commit_index`, `applied_index`: the last entry that this node knows to be committed, and the last that it has
       applied. With etcd, both are the revision of this node's copy.
+    * `commit_wait_s`: for how long this node's log has had entries that are not committed, while none was.
     * `log_bytes`: the size of the log on disk.
     * `snapshot_bytes`, `snapshot_index`: the size and the last entry of the newest snapshot on disk; 0 before the first.
     * `free_disk_bytes`: the free space for the data directory, as of a few seconds ago.
@@ -28,6 +29,7 @@ class Vitals:
     fsync_p99_s: float | None = None
     commit_index: int | None = None
     applied_index: int | None = None
+    commit_wait_s: float | None = None
     log_bytes: int | None = None
     snapshot_bytes: int | None = None
     snapshot_index: int | None = None
@@ -47,6 +49,7 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
         fsync_p99_s=log.sync_p99_s if log else None,
         commit_index=status.commit_index,
         applied_index=status.applied_index,
+        commit_wait_s=store.commit_wait_s() if isinstance(store, RaftStore) else None,
         log_bytes=log.log_bytes if log else None,
         snapshot_bytes=log.snapshot_bytes if log else None,
         snapshot_index=log.snapshot_index if log else None,

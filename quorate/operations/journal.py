@@ -1,6 +1,5 @@
 """The last things that happened in the cluster, as this node saw them, for an operator who looks afterwards."""
 
-from collections import deque
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -15,10 +14,12 @@ EVENTS_LIMIT = 50
 NODES_LIMIT = 100  # lost nodes, and lost links, that are remembered
 EXAMPLES = 3  # names in an event
 QUIET_S = 5.0  # after which a change of the same kind begins a new event
+BURST_S = 60.0  # after which it does so anyway
+REPEAT_S = 900.0  # crashes and failed starts are one event, until there has been none for this long
 LOST = "its session ended: it crashed, was cut off, or was closed without a drain"
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Event:
     """Something that happened to `node`, or to `count` singletons that it had. They went to the nodes in `to`."""
 
@@ -27,6 +28,7 @@ class Event:
     node: str | None
     reason: str
     count: int = 0
+    times: int = 0  # more than `count` if it has happened to a singleton repeatedly
     names: list[bytes] = field(default_factory=list)
     to: dict[str, None] = field(default_factory=dict)
 
@@ -37,6 +39,7 @@ class Event:
             "node": self.node,
             "reason": self.reason,
             "count": self.count,
+            "times": self.times,
         }
         return facts | {"names": [shown(name) for name in self.names], "to": sorted(self.to)}
 
@@ -46,15 +49,15 @@ class _Burst:
     """An event to which similar changes are still added."""
 
     event: Event
-    last_at: float
-    names: set[bytes] = field(default_factory=set)
+    began_at: float
+    ends_at: float
 
 
 class Journal:
     """Records events until `close`. A thousand singletons that move for the same reason are one event."""
 
     def __init__(self, node: ProcessNode, store: Store, survey: Survey) -> None:
-        self.events: deque[Event] = deque(maxlen=EVENTS_LIMIT)
+        self.events: list[Event] = []
         self.lost: dict[
             str, dict[str, Any]
         ] = {}  # nodes that have not come back: when, and how many singletons moved
@@ -63,7 +66,7 @@ class Journal:
         self._clock = node.runtime.clock
         self._store = store
         self._survey = survey
-        self._leader: str | None = None
+        self._leader: tuple[str | None, int] = None, 0  # the last one that was known, and its term
         self._bursts: dict[tuple[str, Reason, str | None], _Burst] = {}
         timeline = survey.directory.timeline
         timeline.on_change, timeline.on_member = self._owner_changed, self._member_changed
@@ -76,43 +79,57 @@ class Journal:
     def _add(self, kind: str, node: str | None, reason: str) -> Event:
         self.version += 1
         self.events.append(event := Event(self._clock.wall(), kind, node, reason))
+        if len(self.events) > EVENTS_LIMIT:  # busy singletons do not push out what has happened to the nodes
+            of_singletons = [one for one in self.events if one.times]
+            self.events.remove(of_singletons[0] if 2 * len(of_singletons) > EVENTS_LIMIT else self.events[0])
         return event
 
     def _owner_changed(self, name: bytes, change: Change) -> None:
         inside = self._survey.inside(name)
-        if not inside:
+        if change.reason is Reason.FAILED:
+            kind = "failed" if change.node is None else None  # another attempt is no news
+        elif change.node is None:
+            kind = "stopped"
+        else:
+            kind = "started" if change.before in (None, change.node) else "moved"
+        if kind is None or not inside:
             return
-        kind = (
-            "stopped"
-            if change.node is None
-            else "started"
-            if change.before in (None, change.node)
-            else "moved"
-        )
-        key = kind, change.reason, change.before
-        burst = self._bursts.get(key)
-        if burst is None or abs(change.at - burst.last_at) > QUIET_S:
-            self._bursts = {
-                key: one for key, one in self._bursts.items() if change.at - one.last_at <= QUIET_S
-            }
-            event = self._add(kind, change.before, change.reason.format(change.before))
-            burst = self._bursts[key] = _Burst(event, change.at)
-        burst.last_at, event = change.at, burst.event
+        burst = self._burst(kind, change)
+        event = burst.event
+        event.times += len(inside)
         if change.node is not None:
             event.to[change.node] = None
-        if name not in burst.names:
-            burst.names.add(name)
+        earlier = self._survey.directory.timeline.changes.get(name, ())[:-1]
+        if not any(one.at >= burst.began_at and _alike(one, change) for one in earlier):
             event.count += len(inside)
             event.names += islice(inside, EXAMPLES - len(event.names))
-            if kind == "moved" and change.reason is Reason.LOST and change.before in self.lost:
+            if kind == "moved" and change.before in self.lost:
                 self.lost[change.before]["moved"] += len(inside)
+
+    def _burst(self, kind: str, change: Change) -> _Burst:
+        key, now = (kind, change.reason, change.before), change.at
+        burst = self._bursts.get(key)
+        if burst is None or not burst.began_at <= now <= burst.ends_at or burst.event not in self.events:
+            self._bursts = {key: one for key, one in self._bursts.items() if one.event in self.events}
+            burst = self._bursts[key] = _Burst(
+                self._add(kind, change.before, change.reason.format(change.before)), now, now
+            )
+        if change.reason in (Reason.EXITED, Reason.FAILED):
+            burst.ends_at, burst.event.at = now + REPEAT_S, now
+            self.events.remove(burst.event)
+            self.events.append(burst.event)
+        else:
+            burst.ends_at = min(now + QUIET_S, burst.began_at + BURST_S)
+        return burst
 
     def _member_changed(self, node: str, before: Member | None, now: Member | None) -> None:
         if before is not None and (now is None or now.session != before.session):
-            if before.stopping:
+            event = (
                 self._add("left", node, "it was drained")
-            else:
-                _remember(self.lost, node, {"at": self._add("lost", node, LOST).at, "moved": 0})
+                if before.stopping
+                else self._add("lost", node, LOST)
+            )
+            _remember(self.lost, node, {"at": event.at, "kind": event.kind, "moved": 0})
             before = None
         if now is None:
             return
@@ -129,17 +146,22 @@ class Journal:
             self._add(kind, node, "an operator or its program asked for that")
 
     def _leader_changed(self, leader: str | None) -> None:
-        if leader is not None:
-            self._add("leads", leader, f"it was elected in term {self._store.status().term}")
-        elif self._leader is not None:
-            self._add("deposed", self._leader, "it fell silent or stepped down")
-        self._leader = leader
+        """If this node only loses contact with the leader, nothing has happened to the cluster."""
+        before, term = self._leader[0], self._store.status().term
+        if leader is not None and (leader, term) != self._leader:
+            self._leader = leader, term
+            after = "" if before in (None, leader) else f", after {before}"
+            self._add("leads", leader, f"it was elected in term {term}{after}")
 
     def _link_changed(self, event: NodeUp | NodeLost) -> None:
         if isinstance(event, NodeLost):
             _remember(self.lost_links, event.node, (self._clock.monotonic(), event.reason))
         else:
             self.lost_links.pop(event.node, None)
+
+
+def _alike(one: Change, other: Change) -> bool:
+    return (one.reason, one.before, one.node is None) == (other.reason, other.before, other.node is None)
 
 
 def _remember(table: dict[str, Any], node: str, value: object) -> None:

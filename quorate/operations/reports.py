@@ -10,7 +10,7 @@ from dataclasses import asdict
 from inspect import isawaitable
 from typing import Any, Protocol
 
-from quorate.consensus import Store, StoreError
+from quorate.consensus import RaftStore, Store, StoreError
 from quorate.core import ConfigError, LinkStats, NoProcess, ProcessNode
 from quorate.core.admin.server import Operation
 from quorate.core.links.heartbeat import SILENCE
@@ -96,6 +96,7 @@ class Reports:
             "term": status.term,
             "revision": status.revision,
             "committed": status.commit_index,
+            "commit_wait_s": store.commit_wait_s() if isinstance(store, RaftStore) else 0.0,
             "applied": status.applied_index,
             "keys": status.keys,
             "session": status.session if left_s else 0,
@@ -129,6 +130,7 @@ class Reports:
             one.node: {
                 "weight": one.weight if one.exports else 0,
                 "draining": one.draining,
+                "stopping": one.stopping,
                 "cordoned": one.cordoned,
                 "version": one.labels.version,
                 "zone": one.labels.zone,
@@ -143,7 +145,9 @@ class Reports:
 
     def _running(self, names: list[bytes]) -> object:
         """`Survey.running` for each name, and the clock that its times are of."""
-        rows = [self._survey.running(name) for name in names[:ROWS_LIMIT]]
+        rows = [
+            self._survey.running(name) for name in names[: ROWS_LIMIT + 1]
+        ]  # a page, and the row that is open
         return {"clock": self._node.runtime.clock.monotonic(), "rows": rows}
 
     async def _act(self, action: str, target: Any, to: str | None, who: str, why: str) -> object:

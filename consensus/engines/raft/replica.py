@@ -136,6 +136,10 @@ class Replica:
         self._timer: Timer | None = None
         self._timer_due = 0.0
         self._armed_at = 0.0
+        self._committed = (
+            -1,
+            0.0,
+        )  # the commit index, and the last tick at which no entry had waited behind it
         self._tasks: dict[asyncio.Task[None], None] = {}  # in the order in which they began
         self._stopped: StoreError | None = None
         self._contradicted_since: tuple[int, float] | None = None  # the term, and the time
@@ -459,7 +463,16 @@ class Replica:
             # What was due before the timer was armed is late because this replica has just started.
             late_s = now - max(self._timer_due, self._armed_at)
             self._raft.disk_worked(self._storage.progress)
+            if not self._waits_for_commit():
+                self._committed = self._raft.commit_index, now
             self._guard(lambda: self._raft.tick(now, late_s))
+
+    def commit_wait_s(self) -> float:
+        """For how long the log has had entries that are not committed, while none was."""
+        return self._clock.monotonic() - self._committed[1] if self._waits_for_commit() else 0.0
+
+    def _waits_for_commit(self) -> bool:
+        return self._raft.last_index > self._raft.commit_index == self._committed[0]
 
     # Snapshots
 

@@ -189,6 +189,10 @@ class RaftStore(StoreClient):
         """The size of the log and of the newest snapshot, and how long syncs take."""
         return self._replica.log_stats()
 
+    def commit_wait_s(self) -> float:
+        """For how long writes have waited in the log without any commit. Sessions may go on meanwhile, for example if disks hang."""
+        return self._replica.commit_wait_s()
+
     def _role(self) -> str:
         """The replica's role. A node that does not certainly have a vote yet is a learner."""
         if self._stopped is not None:

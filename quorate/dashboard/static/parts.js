@@ -6,8 +6,8 @@ import { number } from "./format.js";
 const COLOURS = 8;
 const LEVELS = {
   ok: ["member", "running", "joined", "started", "leads"],
-  warning: ["suspect", "draining", "moving", "starting", "waiting", "unknown", "uncertain", "stopped", "deposed"],
-  critical: ["lost", "failing"],
+  warning: ["suspect", "draining", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
+  critical: ["lost", "failing", "failed"],
 };
 
 export const levelOf = (word) => Object.keys(LEVELS).find((level) => LEVELS[level].includes(word)) ?? "plain";

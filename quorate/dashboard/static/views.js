@@ -321,6 +321,7 @@ function store(page, data) {
 }
 
 function drain(page, data) {
+  if (!data.node) return [heading(page, nodeChoice(page, "Node", "", [["", ""]])), card(data.verdict)];
   const name = short(page, data.node);
   const mark = { ok: "✓", warning: "!", critical: "✕" };
   const checks = data.checks.map((check) => h("li", h(`span.mark.${check.level}`, mark[check.level]), check.text));

@@ -9,12 +9,15 @@ import pytest
 
 from quorate import ConfigError, GenServer, RemoteError, ServerStatus, Supervisor, Where, child
 from quorate import Name as Named
+from quorate.consensus import StoreError
 from quorate.core.scheduling.profile import Profile
+from quorate.dashboard.cluster import Cluster
 from quorate.dashboard.names import Names
 from quorate.dashboard.query import VIEWS
 from quorate.jepsen_like import Simulation
-from quorate.operations import processes
+from quorate.operations import journal, processes, reports
 from quorate.registry import survey
+from tests.registry.groups.support import on
 
 from .support import VIEWER, VOTERS, Broken, Device, Ledger, Operator, operated
 
@@ -197,7 +200,7 @@ async def test_each_change_of_an_owner_has_its_reason(sim: Simulation, operator:
     row = await operator.row("ledger")
     assert reasons(row) == [
         "it had no owner",
-        *["its process on a exited"] * 2,
+        *["its process on a ended: a crash, a restart or a stop"] * 2,
         "it was paused",
         "it was resumed",
         "an operator or the program pinned it there",
@@ -205,7 +208,7 @@ async def test_each_change_of_an_owner_has_its_reason(sim: Simulation, operator:
     ]
     assert row["restarts"] == 1
     assert "b left: it was drained" in await operator.events()
-    assert (await operator.says()).endswith("b missing")
+    assert re.search(r"; b left [\d:]+$", await operator.says())
     await sim.start(VIEWER, singletons.remove("ledger"))
     assert (await operator.events())[0].endswith(": it was removed")
     assert sim.node("a").singletons.survey.directory.timeline.changes == {}
@@ -277,7 +280,9 @@ async def test_the_dry_run_names_singletons_that_no_other_node_could_take(
         await operator.act("cordon", name, node=sim.full(name))
     drain = await operator.data("drain", node="a")
     assert drain["level"] == "critical"
-    assert drain["moves"] == [{"from": sim.full("a"), "to": None, "count": 1, "names": ["ledger"]}]
+    assert drain["moves"] == [
+        {"from": sim.full("a"), "to": None, "count": 1, "pinned": 1, "names": ["ledger"]}
+    ]
 
 
 @operated
@@ -436,3 +441,114 @@ async def test_the_actions_on_nodes_and_processes_do_what_they_say(
         == "a has handed over 1 singleton; 0 could not move"
     )
     assert (await operator.says()).endswith("a draining")
+
+
+@operated
+async def test_it_is_not_safe_to_drain_the_only_node_that_connects_the_others(
+    sim: Simulation, operator: Operator
+) -> None:
+    leader = sim.leader() or ""
+    first, second = [name for name in VOTERS if name != leader]
+    sim.cut(first, second)
+    await sim.run_for(5)
+    assert (await operator.data("drain", node=leader))["verdict"] == f"Do not drain {leader}"
+    assert (await operator.data("drain", node=first))["verdict"] == f"It is safe to drain {first}"
+
+
+@operated
+async def test_a_leader_that_keeps_its_session_but_cannot_commit_is_critical_and_not_ready(
+    sim: Simulation, operator: Operator
+) -> None:
+    leader = sim.leader() or ""
+    for name in VOTERS:
+        if name != leader:
+            sim.disk(name).latency_s = 1e5
+    with pytest.raises(StoreError):
+        await sim.start(leader, sim.node(leader).singleton(Named(Ledger, "ledger")))
+    await sim.run_for(5)
+    status = (await operator.read())["status"]
+    assert status["level"] == "critical" and "Nothing has been committed" in status["text"]
+    assert "committed nothing" in sim.node(leader).health().why
+
+
+@operated
+async def test_there_is_no_verdict_about_another_node_than_the_one_that_was_asked_for(
+    sim: Simulation, operator: Operator
+) -> None:
+    drain = await operator.data("drain", node="zz")
+    assert (drain["level"], drain["verdict"]) == ("critical", "There is no node zz")
+    assert (await operator.data("processes", node="zz"))["rows"] == []
+
+
+@operated
+async def test_a_voter_that_only_takes_no_singletons_still_counts_and_paused_singletons_do_not_move(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start("paused", on="a")
+    await operator.start("pinned", on="a")
+    await sim.start(VIEWER, sim.node(VIEWER).singletons.pause("paused"))
+    await on(sim, "b", lambda node: setattr(node.singletons, "draining", True))
+    drain = await operator.data("drain", node="a")
+    assert drain["level"] == "warning" and [move["names"] for move in drain["moves"]] == [["pinned"]]
+    assert drain["checks"][-1]["text"].startswith("1 of them is pinned")
+
+
+@operated
+async def test_a_singleton_that_keeps_crashing_is_a_warning_for_a_while_and_one_event(
+    sim: Simulation, operator: Operator
+) -> None:
+    ledger = await operator.start("ledger", on="a")
+    for _ in range(4):
+        with pytest.raises(RemoteError):
+            await sim.start(VIEWER, ledger.call(Ledger.crash))
+        await sim.run_for(12)
+    assert (await operator.says()).endswith("1 singleton, 1 restarting often")
+    stopped = [event for event in await operator.events() if " stopped on a" in event.partition(":")[0]]
+    assert len(stopped) == 1 and stopped[0].startswith("ledger stopped on a, 4 times:")
+    later = Cluster({"engine": "raft", "voters": []}, operator.overview._facts or {}, {}, {}, 2e10)
+    assert "restarting" not in later._singletons()[0]
+
+
+@operated
+async def test_singletons_that_come_and_go_do_not_push_the_loss_of_a_node_out_of_the_history(
+    sim: Simulation, operator: Operator
+) -> None:
+    sim.kill("b")
+    await sim.run_for(8)
+    for number in range(journal.EVENTS_LIMIT // 2):
+        await operator.start(f"job/{number}")
+        await sim.run_for(journal.QUIET_S + 0.1)
+        await sim.start(VIEWER, sim.node(VIEWER).singletons.remove(f"job/{number}"))
+    events = await operator.events()
+    assert len(events) == journal.EVENTS_LIMIT and any(event.startswith("b was lost") for event in events)
+
+
+@operated
+async def test_a_lost_link_to_the_leader_is_no_election(sim: Simulation, operator: Operator) -> None:
+    before = {name: len(journal_of(sim, name).events) for name in sim.names}
+    for name in VOTERS:
+        sim.reset(VIEWER, name)
+    await sim.run_for(3)
+    assert {name: len(journal_of(sim, name).events) for name in sim.names} == before
+
+
+def journal_of(sim: Simulation, name: str) -> journal.Journal:
+    found = sim.node(name)._operations._reports
+    assert found is not None
+    return found._journal
+
+
+@operated
+async def test_a_full_page_of_one_owner_with_an_open_row(sim: Simulation, operator: Operator) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reports, "ROWS_LIMIT", 1)
+        await operator.start("ledger")
+        row = await operator.row("ledger")
+    assert row["mailbox"] == 0
+
+
+@operated
+async def test_a_cordoned_node_is_not_expected_to_take_its_share(sim: Simulation, operator: Operator) -> None:
+    await operator.act("cordon", "a", node=sim.full("a"))
+    await operator.start_many(4)
+    assert [row["fair_share"] for row in (await operator.data("ring"))["rows"]] == [0, 0.5, 0.5]

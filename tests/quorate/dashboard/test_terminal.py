@@ -5,6 +5,7 @@ from dataclasses import replace
 from rich.console import Console
 
 from quorate.dashboard.query import VIEWS, Query
+from quorate.dashboard.terminal import Drawing
 from quorate.dashboard.top import Screen
 from quorate.jepsen_like import Simulation
 
@@ -53,7 +54,7 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
         shown = await terminal.shows(str(number))
         assert "2 of 3 voters" in shown and expected[view] in " ".join(shown.split()) and "\x1b" not in shown
     shown = await terminal.shows("2/long\n")
-    assert "a long name, [red]" in shown and "restarts" in shown and "running" in shown
+    assert "a long" in shown and "restarts" in shown and "running" in shown
 
 
 @operated
@@ -74,3 +75,13 @@ async def test_the_keys_page_sort_filter_and_open(sim: Simulation, operator: Ope
     assert not terminal.screen.ended
     terminal.screen.press("q")
     assert terminal.screen.ended
+
+
+def test_long_names_lose_their_middle_because_they_differ_at_the_end() -> None:
+    nodes = [f"payments-worker-7d9f8b6c5d-{end}" for end in ("abcde", "vwxyz")]
+    moves = [{"from": nodes[0], "to": nodes[1], "count": 77, "names": ["tenants/acme/" * 9 + "last"]}]
+    data = {"verdict": "", "level": "ok", "checks": [], "moves": moves}
+    console = Console(width=80, color_system=None)
+    with console.capture() as captured:
+        console.print(Drawing({"view": "drain", "nodes": {}, "data": data}, Query()))
+    assert all(part in captured.get() for part in ("abcde", "vwxyz", "77", "last"))
