@@ -18,6 +18,10 @@ class Hosts:
     def __init__(self, hosts: Collection[str] = ()) -> None:
         if isinstance(hosts, str):
             raise ConfigError(f"hosts must be a list, not one string: use hosts={[hosts]}")
+        if url := next((host for host in hosts if "/" in host), None):
+            raise ConfigError(
+                f"hosts must be names without a scheme or path, such as ops.example.com, not {url!r}"
+            )
         self._hosts = {*LOOPBACK, *(_hostname(f"//{host}") for host in hosts)} - {""}
         self._origins = {f"https://{host}".lower() for host in hosts}  # a proxy may have replaced `Host`
 

@@ -17,7 +17,12 @@ class Names:
         self._known: dict[str, bytes] = {}
 
     def shown(self, name: str | None) -> str | None:
-        return f"#{self._digest(name.encode())[:8]}" if self.hidden and name is not None else name
+        """The alias, or else the name in a form that can be typed."""
+        if name is None:
+            return None
+        if self.hidden:
+            return f"#{self._digest(name.encode())[:8]}"
+        return name if name.isprintable() else repr(name)[1:-1]
 
     def text(self, text: Any) -> Any:
         return HIDDEN if self.hidden and text else text

@@ -5,7 +5,7 @@ A node that does not answer delays a viewer only once, and briefly. Its request 
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,6 +18,9 @@ REQUEST_S = 5.0  # after which a request has failed, and the connection is made 
 UNUSED_S = 5.0  # after which an answer is forgotten, and a connection is closed
 REST = 500  # times as long as an expensive request took, before it is repeated
 
+AT_ONCE = 2  # requests to one node, because some look at all singletons or processes ...
+WAITING_LIMIT = 32  # ... and so many may wait for their turn; further ones are not made
+URGENT = ("pulse", "cluster")  # these never wait
 TOO_OLD = "the node is still starting, or runs an older version of Quorate"
 
 
@@ -49,6 +52,8 @@ class Peer:
         self._create = create
         self._patience_s = patience_s
         self._client: AdminClient | None = None
+        self._turns = asyncio.Semaphore(AT_ONCE)
+        self._under_way = 0
         self._connecting = asyncio.Lock()
 
     async def ask(
@@ -67,8 +72,10 @@ class Peer:
         if (
             wanted
             and answer.request is None
+            and (op in URGENT or self._under_way < WAITING_LIMIT)
             and now - answer.asked_at >= max(fresh_s, min(REST * answer.took_s, rest_s))
         ):
+            self._under_way += 1
             answer.asked_at, answer.wait_until, answer.version = now, now + patience_s, version
             answer.request = asyncio.create_task(self._update(answer, op, args))
         if answer.request is not None and now < answer.wait_until:
@@ -105,13 +112,15 @@ class Peer:
 
     async def _update(self, answer: Answer, op: str, args: tuple[object, ...]) -> None:
         try:
-            answer.value, answer.error = await self.request(op, *args), None
+            async with nullcontext() if op in URGENT else self._turns:
+                answer.value, answer.error = await self.request(op, *args), None
         except CallTimeout:
             answer.error = CallTimeout(f"the node has not answered for {REQUEST_S:g} s")
         except QuorateError as error:
             unknown = isinstance(error, RemoteError) and "has no operation" in error.text
             answer.error = QuorateError(TOO_OLD) if unknown else error.with_traceback(None)
         finally:
+            self._under_way -= 1
             answer.request, answer.took_s = None, self._clock.monotonic() - answer.asked_at
 
 

@@ -18,7 +18,7 @@ from typing import Any
 from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware.exceptions import ExceptionMiddleware
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import FileResponse, JSONResponse, PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route, Router
 from starlette.staticfiles import StaticFiles
@@ -140,12 +140,19 @@ class Page:
         return JSONResponse({"done": done})
 
     async def _who(self, request: Request) -> str:
+        if request.headers.get("sec-fetch-site") in (
+            "cross-site",
+            "same-site",
+        ):  # such as an image, which has no Origin
+            raise HTTPException(403, "the request comes from another site")
         user = self._user(request)
         user = await user if isawaitable(user) else user
+        if not isinstance(user, str | None):  # such as Starlette's `UnauthenticatedUser`
+            raise ConfigError(f"the function `user` must return a str or None, not a {type(user).__name__}")
         if not user:
             again = "Log in" if self._tokens is None else "Open the last link that `quorate ui` has printed"
             raise HTTPException(401, f"{again} to see this page.")
-        return str(user)
+        return user
 
     def _open(self, request: Request) -> tuple[Overview, Updates]:
         if self._opened is None:
@@ -170,13 +177,13 @@ def mounted(node: Node | None, *, user: User | None, hide_names: bool, **options
 async def _fields(request: Request, *names: str) -> list[str]:
     """Read texts from a small JSON object. Those that are missing are empty."""
     body = b""
-    async for part in request.stream():
-        if len(body := body + part) > BODY_LIMIT_BYTES:
-            raise HTTPException(413)
     try:
+        async for part in request.stream():
+            if len(body := body + part) > BODY_LIMIT_BYTES:
+                raise HTTPException(413)
         found: Any = json.loads(body)
         return [found.get(name, "").encode().decode() for name in names]
-    except (ValueError, AttributeError, RecursionError):
+    except (ValueError, AttributeError, RecursionError, ClientDisconnect):
         raise ConfigError(f"the body must be a JSON object with the texts {', '.join(names)}") from None
 
 

@@ -154,6 +154,8 @@ class Reports:
         """Log an action of an operator, and carry it out. `target` is an encoded name, a pid as text, or None for this node."""
         node, singletons = self._node, self._parts.singletons
         name = decode_name(target) if isinstance(target, bytes) else target or node.name
+        if not (action + (to or "")).isprintable():
+            raise ConfigError("the action or its node has an invalid name, so nothing was done")
         log.warning(
             "%s: %r asks to %s %r%s, because: %r", node.name, who, action, name, f" to {to}" * bool(to), why
         )

@@ -50,14 +50,21 @@ async function connect() {
 async function useToken() {
   const token = location.hash.slice("#token=".length);
   history.replaceState(null, "", "#now");
-  page.settings = null;
+  page.settings = page.doc = null;
+  update($("main"));
   await logIn(token).catch(() => {}); // this browser may still have a session; if not, the next request says what to do
 }
 
 function draw() {
   drawFrame();
   const { view, data } = page.doc;
+  const row = () => document.activeElement.closest("tr[data-id]")?.dataset.id;
+  const focused = row();
   if (data && view === page.place.view) update($("main"), h("div", { id: `view-${view}` }, VIEWS[view].draw(page, data)));
+  if (focused && row() !== focused) { // the rows have changed places
+    document.activeElement.blur();
+    $(`tr[data-id="${CSS.escape(focused)}"] a`)?.focus({ preventScroll: true });
+  }
   drawCharts();
 }
 
@@ -84,6 +91,11 @@ function drawFrame() {
 
 function go(changes) {
   location.hash = href({ ...page.place, ...changes });
+}
+
+function filter(text) {
+  history.replaceState(null, "", href({ ...page.place, filter: text, offset: 0 })); // no entry in the history for each letter
+  setPaused(false);
 }
 
 function setPaused(value) {
@@ -138,7 +150,7 @@ document.addEventListener("click", ({ target }) => {
 $("main").addEventListener("input", ({ target: { name, value } }) => {
   clearTimeout(typing);
   if (name === "node") go({ node: value, open: "" });
-  else typing = setTimeout(() => page.place.view === "singletons" && go({ filter: value, offset: 0 }), TYPING_MS);
+  else typing = setTimeout(() => page.place.view === "singletons" && filter(value), TYPING_MS);
 });
 
 addEventListener("hashchange", () => setPaused(false));

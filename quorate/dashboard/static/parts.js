@@ -43,7 +43,7 @@ export function table(columns, rows, { opens, selected, empty } = {}) {
   const line = (row) =>
     h(
       "tr",
-      { "data-href": opens?.(row), "aria-selected": selected?.(row) && "true" },
+      { "data-href": opens?.(row), "data-id": opens && row.id, "aria-selected": selected?.(row) && "true" },
       columns.map(([, cell, classes = ""], index) =>
         h(`td.${classes}`, index || !opens ? cell(row) : h("a", { href: opens(row) }, cell(row))),
       ),

@@ -5,11 +5,13 @@ const SESSION = "quorate-session";
 const RETRY_MS = 1000;
 const SILENCE_MS = 5000; // without an event, before the stream counts as broken
 
+// Read once: another tab may log in to another cluster on the same port, which this tab must not show under its own label.
+let session = localStorage.getItem(SESSION);
+
 export class Refused extends Error {}
 
 /** Fetch with the session. With a body, it is a POST. Throws `Refused` for an answer that asking again will not change. */
 export async function request(path, { body, headers = {}, signal } = {}) {
-  const session = localStorage.getItem(SESSION);
   if (session) headers["x-quorate-session"] = session;
   if (body) headers["content-type"] = "application/json";
   const response = await fetch(path, { method: body ? "POST" : "GET", body: body && JSON.stringify(body), headers, signal });
@@ -19,7 +21,8 @@ export async function request(path, { body, headers = {}, signal } = {}) {
 
 /** Exchange the one-time token of a link for a session. */
 export async function logIn(token) {
-  localStorage.setItem(SESSION, (await (await request("session", { body: { token } })).json()).session);
+  ({ session } = await (await request("session", { body: { token } })).json());
+  localStorage.setItem(SESSION, session);
 }
 
 /** Call `show(document)` for each update of a view, and `broken(error)` while there are none, until `signal` aborts. */

@@ -226,7 +226,7 @@ function process(page, one) {
   const more = (shown, all) => all > shown.length && h("li.dim", `and ${number(all - shown.length)} more`);
   const below = h("li", h("strong", one.name ?? one.class), h("ul", one.children.map((child) => h("li", relative(child))), more(one.children, one.child_count)));
   const tree = one.supervisors.reduceRight((inner, parent) => h("li", relative(parent), h("ul", inner)), below);
-  const warning = "The process is killed, and loses what it has not saved. Its supervisor or the cluster may start it again.";
+  const warning = `${one.name ?? one.class} on ${short(page, page.place.node)} is killed, and loses what it has not saved. Its supervisor or the cluster may start it again.`;
   return panel(
     page,
     one.name ?? one.class,

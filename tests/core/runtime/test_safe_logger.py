@@ -1,6 +1,7 @@
 """Summaries of records about many names."""
 
 import logging
+from collections.abc import Callable
 
 import pytest
 
@@ -65,7 +66,7 @@ def test_errors_of_one_type_from_different_places_are_not_summarised(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     summaries = Summaries(ManualClock())
-    failures = {
+    failures: dict[str, Callable[[], int]] = {
         "first": lambda: int("bad input"),
         "second": lambda: int("corrupt"),
     }

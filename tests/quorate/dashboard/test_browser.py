@@ -54,6 +54,12 @@ class Scene:
             await self.page.screenshot(path=Path(SCREENSHOTS, f"{name}.png"))
 
 
+async def next_link(command: asyncio.subprocess.Process) -> str:
+    assert command.stdout is not None
+    await command.stdout.readuntil(b"http://")
+    return "http://" + (await command.stdout.readline()).decode().strip()
+
+
 @asynccontextmanager
 async def scene(folder: Path, *options: str) -> AsyncIterator[Scene]:
     """The command knows only the leader."""
@@ -78,9 +84,7 @@ async def scene(folder: Path, *options: str) -> AsyncIterator[Scene]:
             env=os.environ | {"QUORATE_COOKIE": COOKIE},
         )
         try:
-            assert command.stdout is not None
-            await command.stdout.readuntil(b"http://")
-            link = "http://" + (await command.stdout.readline()).decode().strip()
+            link = await next_link(command)
             browser = await playwright.chromium.launch(executable_path=BROWSER)
             page = await browser.new_page(viewport={"width": 1200, "height": 680})
             page.set_default_timeout(WAIT_MS)
@@ -175,5 +179,11 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link(tmp_path: Path
             stranger = await page.context.browser.new_page()
             await stranger.goto(one.link)
             await expect(stranger.locator("#status")).to_contain_text("Open the last link")
+
+            # Another command on the same port would give this browser another session. An old tab must not use that.
+            await page.evaluate("localStorage.setItem('quorate-session', 'of another command')")
+            await one.view("now")
+            await page.goto(await next_link(one.command))  # a new link in a tab that shows something
+            await one.view("ring")
 
     asyncio.run(main())

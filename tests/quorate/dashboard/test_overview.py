@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate import ConfigError, GenServer, RemoteError, ServerStatus, Supervisor, Where, child
+from quorate import ConfigError, GenServer, QuorateError, RemoteError, ServerStatus, Supervisor, Where, child
 from quorate import Name as Named
 from quorate.consensus import StoreError
 from quorate.core.scheduling.profile import Profile
@@ -552,3 +552,44 @@ async def test_a_cordoned_node_is_not_expected_to_take_its_share(sim: Simulation
     await operator.act("cordon", "a", node=sim.full("a"))
     await operator.start_many(4)
     assert [row["fair_share"] for row in (await operator.data("ring"))["rows"]] == [0, 0.5, 0.5]
+
+
+@operated
+async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others(
+    sim: Simulation, operator: Operator
+) -> None:
+    await operator.start_many(3)
+    await operator.read()
+    admin = sim.node(sim.short((await operator.read())["source"])).admin
+    under_way: list[str] = []
+    most = 0
+
+    async def slowly(op: str, args: object, run: Any = admin.run) -> object:
+        nonlocal most
+        if op == "page.singletons":
+            under_way.append(op)
+            most = max(most, len(under_way))
+            await asyncio.sleep(0.2)
+            under_way.pop()
+        return await run(op, args)
+
+    admin.run = slowly  # type: ignore[method-assign]  # a slow node
+    await asyncio.gather(*(operator.read("singletons", filter=str(number)) for number in range(100)))
+    assert (await operator.read())["status"]["level"] == "ok" and most <= 2
+
+
+def test_an_action_cannot_forge_a_line_of_the_log_and_any_name_can_be_confirmed(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    @operated
+    async def test(sim: Simulation, operator: Operator) -> None:
+        await operator.start("two\nlines")
+        (row,) = (await operator.data("singletons"))["rows"]
+        with pytest.raises(QuorateError):
+            await operator.act("x\nforged", "a", node=sim.full("a"))
+        with pytest.raises(QuorateError):
+            await operator.act("move", row["name"], id=row["id"], to="x\nforged")
+        assert "\nforged" not in caplog.text
+        assert await operator.act("pause", "two\\nlines", id=row["id"]) == "pause two\\nlines: done"
+
+    test()

@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 import pytest
 from fastapi import FastAPI, Request
+from starlette.authentication import UnauthenticatedUser
 
 import quorate
 import quorate.asgi
@@ -150,3 +151,23 @@ def test_the_page_loads_nothing_from_elsewhere_and_never_parses_html() -> None:
         if file.suffix in (".html", ".js", ".css") and not file.name.startswith("uplot"):
             text = file.read_text().replace("http://www.w3.org/2000/svg", "")
             assert not re.search(r"https?://|innerHTML|insertAdjacentHTML", text), file.name
+
+
+@run
+async def test_a_user_that_is_no_text_is_refused_because_it_may_stand_for_nobody() -> None:
+    async with mounted(user=lambda request: UnauthenticatedUser()) as (_, client):
+        refused = await client.get("/ops/view")
+        assert refused.status_code == 400 and "must return a str" in refused.text
+
+
+@run
+async def test_another_site_cannot_make_the_browser_ask_for_data() -> None:
+    async with mounted() as (_, client):
+        foreign = {"sec-fetch-site": "cross-site"}
+        assert (await client.get("/ops/view", headers=foreign)).status_code == 403
+        assert (await client.get("/ops/", headers=foreign)).status_code == 200  # a link in an alert
+
+
+def test_hosts_are_names_and_no_urls() -> None:
+    with pytest.raises(quorate.ConfigError, match="without a scheme"):
+        quorate.asgi.dashboard(hosts=["https://ops.example.com"])
