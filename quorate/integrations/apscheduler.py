@@ -14,7 +14,7 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
@@ -69,7 +69,7 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
         """Like `close`, but it returns before the name is released."""
         super().shutdown(wait)
         self._tenure = None
-        self._eventloop.call_soon_threadsafe(lambda: [task.cancel() for task in self._tasks])
+        self._on_loop(lambda: [task.cancel() for task in self._tasks])
 
     def start(self, paused: bool = False) -> None:
         """Raises `ConfigError`, because this scheduler needs a node."""
@@ -109,7 +109,7 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
 
     def _added(self, event: JobEvent) -> None:
         if event.job_id in self._last_runs:
-            self._eventloop.call_soon_threadsafe(lambda: self._spawn(self._continue(event.job_id)))
+            self._on_loop(lambda: self._spawn(self._continue(event.job_id)))
 
     async def _continue(self, id: str) -> None:
         job, last = self.get_job(id), self._last_runs.pop(id, None)
@@ -134,6 +134,11 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
             self._dispatch_event(
                 JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, job.id, job._jobstore_alias, times)
             )
+
+    def _on_loop(self, act: Callable[[], object]) -> None:
+        """A scheduler may be used from any thread."""
+        assert self._eventloop is not None
+        self._eventloop.call_soon_threadsafe(act)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)

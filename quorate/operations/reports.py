@@ -172,7 +172,7 @@ class Reports:
                 if not await self._parts.store.transfer_leadership():
                     raise StoreError(f"{node.name} does not lead, or no other voter has taken over in time")
             case "kill":
-                pid = find(node, target)
+                pid = find(node, str(target))
                 if isinstance(cell := node.kernel.find(pid), Proxy):
                     raise ConfigError(f"{target} only forwards messages for the node, so it was not killed")
                 if cell is None:

@@ -559,8 +559,7 @@ async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others
     sim: Simulation, operator: Operator
 ) -> None:
     await operator.start_many(3)
-    await operator.read()
-    admin = sim.node(sim.short((await operator.read())["source"])).admin
+    admin = sim.node(sim.short((await Operator(sim).read())["source"])).admin
     under_way: list[str] = []
     most = 0
 
@@ -574,8 +573,9 @@ async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others
         return await run(op, args)
 
     admin.run = slowly  # type: ignore[method-assign]  # a slow node
+    await operator.read()
     await asyncio.gather(*(operator.read("singletons", filter=str(number)) for number in range(100)))
-    assert (await operator.read())["status"]["level"] == "ok" and most <= 2
+    assert (await operator.read())["status"]["level"] == "ok" and most == 2
 
 
 def test_an_action_cannot_forge_a_line_of_the_log_and_any_name_can_be_confirmed(
