@@ -353,7 +353,7 @@ def whereis(
     else:
         shown = {"name": "", "node": "", "pid": "", "fence": ""} | entry
         shown["node"] = shown["node"] or output.why_nowhere(entry)
-        columns = ("name", "node", "pid", "fence")
+        columns = ("name", "node", "pid", "fence") if shown["pid"] else ("name", "node", "fence")
         output.print_rows(columns, [[shown[key] for key in columns]], numbers=("fence",))
     if not entry["node"]:
         raise typer.Exit(FAILED)

@@ -17,7 +17,8 @@ class Vitals:
       is still running counts too. None if there was none.
     * `commit_index`, `applied_index`: the last entry that this node knows to be committed, and the last that it has
       applied. With etcd, both are the revision of this node's copy.
-    * `commit_wait_s`: for how long this node's log has had entries that are not committed, while none was.
+    * `commit_wait_s`: for how long this node's log has had entries that are not committed, while none was. On a
+      follower, it may be too long by an election timeout.
     * `log_bytes`: the size of the log on disk.
     * `snapshot_bytes`, `snapshot_index`: the size and the last entry of the newest snapshot on disk; 0 before the first.
     * `free_disk_bytes`: the free space for the data directory, as of a few seconds ago.

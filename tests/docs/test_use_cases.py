@@ -38,6 +38,7 @@ def test_one_worker_of_three_polls_and_another_after_its_death(tmp_path: Path) -
         fences = [int(fence) for fence in owners(reader.read("polls.log"))]
         assert fences == sorted(set(fences))
         assert len(owners(reader.read("polls.log"), 2)) >= 2
+        reader.look("quorate top", lambda out: "running" in out)
         reader.type("kill $web")
 
 

@@ -136,10 +136,8 @@ class Replica:
         self._timer: Timer | None = None
         self._timer_due = 0.0
         self._armed_at = 0.0
-        self._committed = (
-            -1,
-            0.0,
-        )  # the commit index, and the last tick at which no entry had waited behind it
+        # The commit index, and the last tick at which no entry had waited behind it.
+        self._committed = -1, 0.0
         self._tasks: dict[asyncio.Task[None], None] = {}  # in the order in which they began
         self._stopped: StoreError | None = None
         self._contradicted_since: tuple[int, float] | None = None  # the term, and the time
