@@ -14,12 +14,18 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 
-from apscheduler.events import EVENT_JOB_ADDED, EVENT_JOB_MAX_INSTANCES, JobEvent, JobSubmissionEvent
+from apscheduler.events import (
+    EVENT_JOB_ADDED,
+    EVENT_JOB_MAX_INSTANCES,
+    EVENT_JOB_REMOVED,
+    JobEvent,
+    JobSubmissionEvent,
+)
 from apscheduler.executors.base import MaxInstancesReachedError
 from apscheduler.job import Job
 from apscheduler.jobstores.base import JobLookupError
@@ -45,6 +51,7 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
 
     def __init__(self, name: str, **options: Any) -> None:
         self._name = name
+        self._open = False
         self._tenure: Tenure | None = None
         self._last_runs: dict[str, datetime] = {}  # at the takeover, of jobs that have not been added yet
         self._unrecorded: dict[
@@ -56,19 +63,24 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
     async def open(self, node: Node) -> None:
         """Start as a standby, on the event loop of an open node. Returns without waiting for the name."""
         super().start()
+        self._on_loop = (
+            asyncio.get_running_loop().call_soon_threadsafe
+        )  # a scheduler may be used from any thread
+        self._open = True
         self.add_listener(self._added, EVENT_JOB_ADDED)
+        self.add_listener(lambda event: self._unrecorded.pop(event.job_id, None), EVENT_JOB_REMOVED)
         self._spawn(compete(node, self._name, self._take_over))
 
     async def close(self) -> None:
         """Release the name and shut down. As with `shutdown`, running `async def` jobs are cancelled."""
-        if self.running:
+        if self._open:
             self.shutdown()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def shutdown(self, wait: bool = True) -> None:
         """Like `close`, but it returns before the name is released."""
         super().shutdown(wait)
-        self._tenure = None
+        self._tenure, self._open = None, False
         self._on_loop(lambda: [task.cancel() for task in self._tasks])
 
     def start(self, paused: bool = False) -> None:
@@ -93,12 +105,7 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
     async def _take_over(self, tenure: Tenure) -> None:
         """Continue each job after its last run in any process."""
         self._last_runs = await tenure.last_runs()
-        unrecorded = [  # the schedule has moved past these, and no record leads back to them
-            (executor, job, times)
-            for executor, job, times in self._unrecorded.values()
-            if (last := self._last_runs.get(job.id)) is None
-            or (last < times[-1] and self.get_job(job.id) is None)
-        ]
+        unrecorded = [run for run in list(self._unrecorded.values()) if self._is_passed_over(*run[1:])]
         self._unrecorded.clear()
         for job in self.get_jobs():
             await self._continue(job.id)
@@ -106,6 +113,13 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
         for run in unrecorded:
             self._spawn(self._submit(tenure, *run))
         self.wakeup()
+
+    def _is_passed_over(self, job: Job, times: list[datetime]) -> bool:
+        """Whether the schedule has moved past a run that was not recorded, and no record leads back to it."""
+        last, scheduled = self._last_runs.get(job.id), self.get_job(job.id)
+        if scheduled is None:  # that was its last run
+            return last is None or last < times[-1]
+        return last is None and scheduled.next_run_time is not None  # unless it is paused
 
     def _added(self, event: JobEvent) -> None:
         if event.job_id in self._last_runs:
@@ -134,11 +148,6 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
             self._dispatch_event(
                 JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, job.id, job._jobstore_alias, times)
             )
-
-    def _on_loop(self, act: Callable[[], object]) -> None:
-        """A scheduler may be used from any thread."""
-        assert self._eventloop is not None
-        self._eventloop.call_soon_threadsafe(act)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)

@@ -10,6 +10,7 @@ import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
+from weakref import WeakValueDictionary
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, Overloaded, Put, created_at, unchanged
 from quorate.core import GenServer, sleep
@@ -31,6 +32,7 @@ class Tenure:
         self.claim = claim
         self._node = node
         self._prefix = RUNS + claim.key.removeprefix(NAMES) + b"\0"
+        self._recording: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def last_runs(self) -> dict[str, datetime]:
         """The time of the last recorded run of each job. Raises what `Store.range` raises."""
@@ -42,6 +44,12 @@ class Tenure:
 
         While the store does not reply, this tries again for as long as the claim is valid.
         """
+        async with self._recording.setdefault(
+            job, asyncio.Lock()
+        ):  # or each could take the other's write for its own
+            return await self._record(job, at)
+
+    async def _record(self, job: str, at: datetime) -> bool:
         store, claim = self._node.store, self.claim
         key, value = self._prefix + job.encode(), _TIME.pack(at.timestamp())
         sent = recorded = False

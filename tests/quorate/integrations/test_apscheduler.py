@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MAX_INSTANCES
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
 
 from quorate import ConfigError, Node, connect
 from quorate.integrations.apscheduler import CATCH_UP_LIMIT, Scheduler, _first_after
@@ -204,3 +205,52 @@ def test_a_clock_that_is_behind_does_not_repeat_a_run_with_jitter() -> None:
     job = Scheduler("jobs", timezone=UTC).add_job(nothing, "cron", hour=7, jitter=60, id="job")
     following = run(_first_after(job, seven + timedelta(seconds=1), now=seven - timedelta(seconds=1)))
     assert following is not None and following.day == 2
+
+
+def test_shutdown_from_another_thread_releases_the_name_also_if_the_loop_is_quick(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    shutdown = AsyncIOScheduler.shutdown
+
+    def overtaken(scheduler: Scheduler, wait: bool = True) -> None:
+        loop, done = scheduler._eventloop, threading.Event()
+        shutdown(scheduler, wait)
+        if loop is not None and threading.current_thread() is not threading.main_thread():
+            loop.call_soon_threadsafe(done.set)
+            done.wait()
+
+    async def main() -> None:
+        monkeypatch.setattr(AsyncIOScheduler, "shutdown", overtaken)
+        async with two() as (first, second):
+            await asyncio.to_thread(first.scheduler.shutdown)
+            await second.settled("second")
+            second.scheduler.shutdown()  # and `close` follows immediately
+        assert "Traceback" not in caplog.text
+
+    run(main())
+
+
+def test_a_run_that_could_not_be_recorded_does_not_start_after_its_job_was_removed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    record, lost = Tenure.record, asyncio.Event()
+
+    async def after_an_outage(tenure: Tenure, job: str, at: datetime) -> bool:
+        if job == "job" and not lost.is_set():
+            await tenure._node.registry.unregister(tenure.claim)
+            lost.set()
+        return await record(tenure, job, at)
+
+    async def main() -> None:
+        monkeypatch.setattr(Tenure, "record", after_an_outage)
+        async with two() as (first, second):
+            first.scheduler.add_job(nothing, "interval", hours=1, next_run_time=datetime.now(UTC), id="job")
+            await lost.wait()
+            await second.settled("second")
+            first.scheduler.remove_job("job")
+            await second.scheduler.close()
+            await first.settled("again")
+            assert first.runs == {}
+            await first.scheduler.close()
+
+    run(main())

@@ -108,3 +108,12 @@ def test_a_run_starts_if_only_the_reply_to_its_record_is_lost() -> None:
                 assert await sim.start("n1", tenures[0].record("job", ONE))
 
     simulate(main)
+
+
+def test_of_two_attempts_to_record_one_run_at_the_same_time_only_one_may_start_it() -> None:
+    async def main() -> None:
+        async with competing() as (sim, tenures):
+            attempts = [sim.start("n1", tenures[0].record("job", ONE)) for _ in range(2)]
+            assert sorted([await attempt for attempt in attempts]) == [False, True]
+
+    simulate(main)
