@@ -521,7 +521,7 @@ class Node(ProcessNode):
             states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )
-        self._operations.open()
+        self._operations.open(self._layer)
         await self._singletons.start()
         if self._setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
             for contact in self._setup.contacts:

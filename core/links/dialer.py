@@ -246,6 +246,10 @@ class Dialer:
         target = self._targets.get(NodeName.parse(name).address)
         return target is not None and target.wanted
 
+    def dials(self, name: str) -> bool:
+        """Whether this node dials that peer whenever they are not linked."""
+        return NodeName.parse(name).address in self._targets
+
     def nudge(self, target: Target) -> None:
         """Dial now, without waiting for the backoff."""
         target.nudged = True

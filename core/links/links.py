@@ -259,6 +259,10 @@ class Links:
         """Return the number of TCP connections: two per link, and those of handshakes and clients."""
         return len(self._endpoint.connections)
 
+    def dials(self, peer_name: str) -> bool:
+        """Whether this node still tries to link with a peer."""
+        return self._dialing.dials(peer_name)
+
     def problems(self) -> Mapping[str, LinkError]:
         """Return the last error for each address that this node cannot link to now."""
         return {str(address): problem for address, problem in self._dialing.problems()}

@@ -9,6 +9,8 @@ from typing import Any
 
 from quorate.cluster_store import REPLICATED
 
+from .peers import TOO_OLD
+
 RECENT_S = 3600.0  # for which a lost node is mentioned, unless it is a voter
 STALLED_S = 3.0  # without a commit, while writes wait
 LISTED = 3  # nodes in a sentence
@@ -67,7 +69,7 @@ class Cluster:
         member, pulse = self.facts["members"].get(node), self.pulses.get(node)
         if member is None and (pulse is None or not pulse["session"]):
             return "lost"
-        if node in self.problems or (pulse is not None and not pulse["session"]):
+        if self.problems.get(node, TOO_OLD) != TOO_OLD or (pulse is not None and not pulse["session"]):
             return "suspect"
         return next((state for state in ("draining", "cordoned") if member and member[state]), "member")
 

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 from quorate.cluster_store import REPLICATED, replicas_of
 from quorate.consensus import NoQuorum, RaftStore
 from quorate.consensus.engines.raft.backup import encode_backup
-from quorate.core import Clock, ConfigError, NoProcess, Pid, ProcessNode, Timer
+from quorate.core import Clock, ConfigError, Links, NoProcess, Pid, ProcessNode, Timer
 from quorate.members import Member
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where, names_page
@@ -59,9 +59,9 @@ class Operations:
         node.admin.add("processes", self._processes)
         node.admin.add("process", self._process)
 
-    def open(self) -> None:
+    def open(self, links: Links) -> None:
         """The node has all its parts now."""
-        self._reports = Reports(self._node, self._parts)
+        self._reports = Reports(self._node, self._parts, links)
 
     def close(self) -> None:
         self._backups.drop()

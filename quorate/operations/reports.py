@@ -5,13 +5,13 @@ for again only when the `version` in its pulse has changed.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from inspect import isawaitable
 from typing import Any, Protocol
 
 from quorate.consensus import RaftStore, Store, StoreError
-from quorate.core import ConfigError, LinkStats, NoProcess, ProcessNode
+from quorate.core import ConfigError, Links, LinkStats, NoProcess, ProcessNode
 from quorate.core.admin.server import Operation
 from quorate.core.links.heartbeat import SILENCE
 from quorate.core.processes.proxy import Proxy
@@ -46,13 +46,12 @@ class Reporting(Protocol):
 
     def vitals(self) -> Vitals: ...
 
-    def link_stats(self) -> dict[str, LinkStats]: ...
-
 
 class Reports:
     """Adds the operations whose names begin with "page." to an open node."""
 
-    def __init__(self, node: ProcessNode, parts: Reporting) -> None:
+    def __init__(self, node: ProcessNode, parts: Reporting, links: Links) -> None:
+        self._links = links
         self._node = node
         self._parts = parts
         self._survey = survey = parts.singletons.survey
@@ -82,7 +81,7 @@ class Reports:
 
     def _pulse(self, with_vitals: bool) -> dict[str, Any]:
         """What only this node knows about itself."""
-        store, now, links = self._parts.store, self._node.runtime.clock.monotonic(), self._parts.link_stats()
+        store, now, links = self._parts.store, self._node.runtime.clock.monotonic(), self._links.stats()
         status, left_s = store.status(), max(0.0, store.session.valid_for_s())
         if with_vitals and now >= self._vitals_at + VITALS_S:
             self._vitals_at, self._vitals = now, asdict(self._parts.vitals())
@@ -103,23 +102,20 @@ class Reports:
             "session_left_s": left_s,
             "voters": status.voters,
             "vitals": self._vitals if with_vitals else {},
-            "hears": self._hears(links, status.voters),
+            "hears": self._hears(links),
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
         }
 
-    def _hears(self, links: Mapping[str, LinkStats], voters: Sequence[str]) -> dict[str, str]:
+    def _hears(self, links: Mapping[str, LinkStats]) -> dict[str, str]:
         """By peer: "yes", "silent", or "closed" if the link has ended for another reason, and cannot be made again."""
         found = {
             peer: "silent" if link.missed_heartbeats >= MISSED_LIMIT else "yes"
             for peer, link in links.items()
         }
-        now, members = self._node.runtime.clock.monotonic(), self._survey.directory.members
+        now = self._node.runtime.clock.monotonic()
         for peer, (at, why) in self._journal.lost_links.items():
-            silent, failing = (
-                why.startswith(SILENCE),
-                (peer in members or peer in voters) and self._node.link_problem(peer),
-            )
-            if peer not in found and (failing or (silent and now - at < RECENT_S)):
+            silent = why.startswith(SILENCE)
+            if peer not in found and (self._links.dials(peer) or (silent and now - at < RECENT_S)):
                 found[peer] = "silent" if silent else "closed"
         return found
 

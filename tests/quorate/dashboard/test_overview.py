@@ -7,7 +7,18 @@ from typing import Any
 
 import pytest
 
-from quorate import ConfigError, GenServer, QuorateError, RemoteError, ServerStatus, Supervisor, Where, child
+from quorate import (
+    ConfigError,
+    GenServer,
+    Node,
+    QuorateError,
+    RemoteError,
+    RemoteName,
+    ServerStatus,
+    Supervisor,
+    Where,
+    child,
+)
 from quorate import Name as Named
 from quorate.consensus import StoreError
 from quorate.core.scheduling.profile import Profile
@@ -593,3 +604,29 @@ def test_an_action_cannot_forge_a_line_of_the_log_and_any_name_can_be_confirmed(
         assert await operator.act("pause", "two\\nlines", id=row["id"]) == "pause two\\nlines: done"
 
     test()
+
+
+@operated
+async def test_a_healed_cut_is_forgotten_although_the_member_does_not_dial_again(
+    sim: Simulation, operator: Operator
+) -> None:
+    await sim.start(VIEWER, reach(sim.node(VIEWER), sim.full("b")))
+    await sim.run_for(1)
+    sim.cut(VIEWER, "b")
+    await sim.run_for(20)
+    await sim.start(VIEWER, reach(sim.node(VIEWER), sim.full("b")))
+    await sim.run_for(30)
+    sim.heal()
+    await sim.run_for(60)
+    assert (await operator.read())["status"]["level"] == "ok"
+
+
+async def reach(node: Node, peer: str) -> None:
+    node.send(RemoteName("nobody", peer), "hello")
+
+
+@operated
+async def test_a_voter_of_an_earlier_version_counts_as_working(sim: Simulation, operator: Operator) -> None:
+    del sim.node("b").admin._operations["page.pulse"]
+    assert (await operator.says()).startswith("3 of 3 voters")
+    assert "older version" in (await operator.data("nodes"))["rows"][1]["problem"]
