@@ -5,6 +5,6 @@ import pytest
 from .rounds import campaign
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_bytes_crash_block_or_bloat_a_node() -> None:
     campaign(seed=1, seconds=60)

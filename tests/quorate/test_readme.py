@@ -43,6 +43,7 @@ def test_the_example_of_a_singleton_prints_what_its_page_says(tmp_path: pathlib.
     assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", "It prints"), "", 0)
 
 
+@pytest.mark.long
 def test_three_voters_take_a_fourth_node_and_a_fifth_without_a_disk_by_the_lines_of_the_page(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

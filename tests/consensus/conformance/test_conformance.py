@@ -15,7 +15,9 @@ ENGINES = [MEMORY, RAFT, MEMBER, PYSYNCOBJ, ETCD]
 @pytest.mark.parametrize(
     ("engine", "case"),
     [
-        pytest.param(engine, case, id=f"{engine.name}-{case.name}")
+        pytest.param(
+            engine, case, id=f"{engine.name}-{case.name}", marks=[pytest.mark.long] * (engine is ETCD)
+        )
         for engine in ENGINES
         for case in suite(engine)
     ],

@@ -62,6 +62,7 @@ def test_every_fault_is_of_a_size_that_its_kind_wants(seed: int, count: int, tim
             assert kind.periods_s[0] <= fault.every_s <= kind.periods_s[1]
 
 
+@pytest.mark.long
 @given(st.integers(0, 10**6), st.integers(3, 7))
 def test_no_more_disks_rot_than_a_minority(seed: int, count: int) -> None:
     rotten = [fault for fault in drawn(seed, count, "rot") if fault.kind.startswith("rot")]

@@ -32,6 +32,8 @@ from tests.registry.groups.support import on
 
 from .support import VIEWER, VOTERS, Broken, Device, Ledger, Operator, operated
 
+pytestmark = pytest.mark.long
+
 
 def owners(sim: Simulation) -> dict[object, str]:
     return {one.name: sim.short(one.owner) for one in sim.node(VIEWER).singletons.status() if one.owner}
@@ -615,7 +617,7 @@ async def test_a_healed_cut_is_forgotten_although_the_member_does_not_dial_again
     sim.cut(VIEWER, "b")
     await sim.run_for(20)
     await sim.start(VIEWER, reach(sim.node(VIEWER), sim.full("b")))
-    await sim.run_for(30)
+    await sim.run_for(70)  # until it has given up
     sim.heal()
     await sim.run_for(60)
     assert (await operator.read())["status"]["level"] == "ok"

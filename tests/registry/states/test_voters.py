@@ -118,7 +118,7 @@ async def change_voters(sim: Simulation, action: str, *names: str) -> None:
     await sim.start(leader, sim.node(leader)._operations._change_voters(args))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_every_acknowledged_change_survives_crashes_cuts_and_new_disks(seed: int) -> None:
     async def work(writer: Writer, done: asyncio.Event) -> None:
@@ -389,7 +389,7 @@ async def trimmed(node: Node) -> None:
     await until(lambda: not node.store.peek_range(RECORDS).value)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_real_voters_replace_their_damaged_and_deleted_files_one_after_the_other(tmp_path: Path) -> None:
     async def main() -> None:
         names = [f"{letter}@127.0.0.1:{free_port()}" for letter in "abc"]

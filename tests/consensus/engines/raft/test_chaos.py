@@ -17,6 +17,7 @@ SEEDS = int(os.environ.get("QUORATE_CHAOS_SEEDS", "6"))
 TROUBLE_S = 4.0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_whatever_goes_wrong_the_store_says_the_truth_and_recovers(seed: int) -> None:
     Chaos(seed, TROUBLE_S).run()
