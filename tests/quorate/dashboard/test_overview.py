@@ -624,7 +624,7 @@ async def test_a_healed_cut_is_forgotten_although_the_member_does_not_dial_again
 
 
 async def reach(node: Node, peer: str) -> None:
-    node.send(RemoteName("nobody", peer), "hello")
+    node.send(RemoteName(peer, "nobody"), "hello")
 
 
 @operated
