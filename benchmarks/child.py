@@ -5,19 +5,16 @@ python -m benchmarks.child NAME VOTERS DATA_DIR PRESET STORE
 
 import asyncio
 import json
-import resource
 import sys
 import time
 from collections.abc import Awaitable
-from pathlib import Path
 from typing import Any
 
 import quorate
 from quorate import OutcomeUnknown, Pid, QuorateError
+from quorate.core.runtime.real import resident_bytes
 from quorate.registry.names.registration import Scope
 from quorate.registry.records.members import member_key
-
-STATM = Path("/proc/self/statm")
 
 
 class Idle(quorate.GenServer):
@@ -98,7 +95,7 @@ class Bench:
         return await self.memory() - before, count * len(self._node.kernel.codec.encode([*wanted[0], None]))
 
     async def memory(self) -> int:
-        return resident_bytes()
+        return resident_bytes() or 0
 
     async def whereis(self, scope: Scope, name: str, clients: int, each: int) -> float:
         async def one() -> None:
@@ -186,11 +183,6 @@ class Bench:
 
     async def status(self) -> Any:
         return self._node.status()
-
-
-def resident_bytes() -> int:
-    """The memory of this process; 0 if the system does not tell."""
-    return int(STATM.read_text().split()[1]) * resource.getpagesize() if STATM.exists() else 0
 
 
 async def _timed(work: Awaitable[object]) -> float:

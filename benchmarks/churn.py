@@ -19,9 +19,10 @@ from tempfile import TemporaryDirectory
 from typing import cast
 
 import quorate
+from quorate.core.runtime.real import resident_bytes
 from quorate.registry.names.registration import Scope, key_of
 
-from .child import Idle, resident_bytes
+from .child import Idle
 from .etcd import free_ports
 
 COOKIE = "only-for-this-benchmark"
@@ -76,7 +77,7 @@ async def measure(
         objects.append(len(gc.get_objects()) - len(ended))
         print(
             f"{title}: {(part + 1) * (count // PARTS):,} in {time.monotonic() - started:.0f} s, {objects[-1]:,} objects, {len(ended):,} dead pids, "
-            f"{resident_bytes() / 1e6:.0f} MB, {voter.store.status().keys} keys",
+            f"{(resident_bytes() or 0) / 1e6:.0f} MB, {voter.store.status().keys} keys",
             flush=True,
         )
     return min(objects[-3:]) - max(objects[:4]) < GROWTH_LIMIT

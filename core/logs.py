@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from .processes.cell import DEPENDENTS, Cell, subject_of
 from .processes.kernel import Kernel
-from .runtime.safe_logger import FIELDS, SafeLogger, Subject, SubjectLogger
+from .runtime.safe_logger import FIELDS, SafeLogger, Subject
 from .scheduling.call_context import CURRENT_PID
 from .values.pid import Pid
 
@@ -46,7 +46,7 @@ def log_fields() -> dict[str, Any]:
     return (Subject(_only_node()) if pid is None else subject_of(pid, DEPENDENTS.get())).fields()
 
 
-def current_log(logger: str, kind: Hashable = None) -> SubjectLogger | SafeLogger:
+def current_log(logger: str, kind: Hashable = None) -> SafeLogger:
     """A logger for the library's records about the process whose code is running. See `Summaries.about`."""
     cell = _find(CURRENT_PID.get())
     if cell is None:

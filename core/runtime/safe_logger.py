@@ -141,12 +141,12 @@ class Summaries:
 
     def about(self, logger: str, subject: Subject, kind: Hashable = None) -> "SubjectLogger":
         """A logger for records about `subject`. A series has one format string, one type and place of exception, and one `kind`."""
-        return SubjectLogger(self, SafeLogger(logger), subject, kind)
+        return SubjectLogger(logger, self, subject, kind)
 
     def counted(
         self,
         key: Hashable,
-        logger: SafeLogger,
+        logger: str,
         level: int,
         text: str,
         args: tuple[object, ...],
@@ -155,7 +155,9 @@ class Summaries:
         """Count a record for a summary. Returns False if it has to be written in full."""
         series, now = self._series.get(key), self._clock.monotonic()
         if series is None or (series.timer is None and now >= series.ends_at):
-            self._series[key] = _Series(logger, level, _first_line(text, args), subject, now + SUMMARY_S)
+            self._series[key] = _Series(
+                SafeLogger(logger), level, _first_line(text, args), subject, now + SUMMARY_S
+            )
             return False
         if subject.name == series.first.name:
             return False
@@ -190,40 +192,25 @@ class Summaries:
         )
 
 
-class SubjectLogger:
+class SubjectLogger(SafeLogger):
     """Writes records with the fields of one `Subject`. If that has a name, warnings and errors go through `Summaries`."""
 
-    __slots__ = ("_kind", "_logger", "_subject", "_summaries")
+    __slots__ = ("_kind", "_subject", "_summaries")
 
-    def __init__(self, summaries: Summaries, logger: SafeLogger, subject: Subject, kind: Hashable) -> None:
+    def __init__(self, name: str, summaries: Summaries, subject: Subject, kind: Hashable) -> None:
+        super().__init__(name)
         self._summaries = summaries
-        self._logger = logger
         self._subject = subject
         self._kind = kind
-
-    def debug(self, text: str, *args: object, **options: Any) -> None:
-        self._log(logging.DEBUG, text, args, options)
-
-    def info(self, text: str, *args: object, **options: Any) -> None:
-        self._log(logging.INFO, text, args, options)
-
-    def warning(self, text: str, *args: object, **options: Any) -> None:
-        self._log(logging.WARNING, text, args, options)
-
-    def error(self, text: str, *args: object, **options: Any) -> None:
-        self._log(logging.ERROR, text, args, options)
-
-    def log(self, level: int, text: str, *args: object, **options: Any) -> None:
-        self._log(level, text, args, options)
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         if level >= logging.WARNING and self._subject.name is not None:
             key = text, _origin(options.get("exc_info")), self._kind
-            if self._summaries.counted(key, self._logger, level, text, args, self._subject):
+            if self._summaries.counted(key, self._logger.name, level, text, args, self._subject):
                 level = logging.DEBUG
-        if self._logger.is_enabled(level):
+        if self.is_enabled(level):
             extra = self._subject.fields() | options.get("extra", {})
-            self._logger._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
+            super()._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
 
 
 def _origin(error: object) -> Hashable:

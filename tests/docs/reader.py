@@ -14,14 +14,15 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.demo.ports import free_ports
 from tests.support import run
 
-DOCS = Path(__file__).parents[2] / "docs"
+from .pages import DOCS, FENCED
+
 PATIENCE_S = 60.0
 PORT = re.compile(r"\b(?:80|91)\d\d\b")
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
     """The language and the text of each code block."""
-    return re.findall(r"^```(\w+)\n(.*?)^```", (DOCS / page).read_text(), re.DOTALL | re.MULTILINE)
+    return FENCED.findall((DOCS / page).read_text())
 
 
 def programs(page: str) -> dict[str, str]:

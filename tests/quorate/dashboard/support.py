@@ -102,3 +102,8 @@ def operated(test: Callable[[Simulation, Operator], Coroutine[Any, Any, None]]) 
 
     del run.__wrapped__  # pytest would look for fixtures
     return run
+
+
+def owners(sim: Simulation) -> dict[object, str]:
+    """The node of each singleton that has one."""
+    return {one.name: sim.short(one.owner) for one in sim.node(VIEWER).singletons.status() if one.owner}

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator
@@ -18,9 +17,9 @@ from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import VIEWS
 from quorate.demo.cluster import Child, Cluster
 from quorate.demo.settings import short
+from tests.jepsen_like.report.test_browser import BROWSER
 from tests.quorate.node_in_thread import COOKIE
 
-BROWSER = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
 WAIT_MS = 60_000
 

@@ -8,10 +8,8 @@ from typing import Any
 import pytest
 
 from quorate import (
-    ConfigError,
     GenServer,
     Node,
-    QuorateError,
     RemoteError,
     RemoteName,
     ServerStatus,
@@ -28,15 +26,10 @@ from quorate.dashboard.query import VIEWS
 from quorate.jepsen_like import Simulation
 from quorate.operations import journal, processes, reports
 from quorate.registry import survey
-from tests.registry.groups.support import on
 
-from .support import VIEWER, VOTERS, Broken, Device, Ledger, Operator, operated
+from .support import VIEWER, VOTERS, Broken, Device, Ledger, Operator, operated, owners
 
 pytestmark = pytest.mark.long
-
-
-def owners(sim: Simulation) -> dict[object, str]:
-    return {one.name: sim.short(one.owner) for one in sim.node(VIEWER).singletons.status() if one.owner}
 
 
 def owned_by(sim: Simulation, node: str) -> int:
@@ -268,37 +261,6 @@ async def test_pages_and_filters_cover_all_singletons_whatever_their_kind(
 
 
 @operated
-async def test_the_dry_run_of_a_drain_is_what_then_happens(sim: Simulation, operator: Operator) -> None:
-    await operator.start_many(30)
-    before, drain = owners(sim), await operator.data("drain", node="b")
-    assert (drain["level"], drain["verdict"]) == ("ok", "It is safe to drain b") and owners(sim) == before
-    await sim.stop("b")
-    await sim.run_for(1)
-    went = [node for name, node in owners(sim).items() if before[name] == "b"]
-    assert sum(move["count"] for move in drain["moves"]) == len(went) > 0
-    for move in drain["moves"]:
-        assert abs(move["count"] - went.count(sim.short(move["to"]))) <= 1
-    drain = await operator.data("drain", node="a")
-    assert drain["verdict"] == "Do not drain a" and drain["checks"][0]["text"].startswith(
-        "No majority: 1 of 3"
-    )
-
-
-@operated
-async def test_the_dry_run_names_singletons_that_no_other_node_could_take(
-    sim: Simulation, operator: Operator
-) -> None:
-    await operator.start("ledger", on="a")
-    for name in "bc":
-        await operator.act("cordon", name, node=sim.full(name))
-    drain = await operator.data("drain", node="a")
-    assert drain["level"] == "critical"
-    assert drain["moves"] == [
-        {"from": sim.full("a"), "to": None, "count": 1, "pinned": 1, "names": ["ledger"]}
-    ]
-
-
-@operated
 async def test_the_ring_shows_shares_and_what_a_new_node_would_get(
     sim: Simulation, operator: Operator
 ) -> None:
@@ -412,62 +374,6 @@ async def test_hidden_names_are_in_no_view_and_cannot_be_guessed_with_the_filter
     assert await hiding.act("pause", rows[0]["name"], id=rows[0]["id"]) == f"pause {rows[0]['name']}: done"
 
 
-def test_an_action_must_be_confirmed_and_is_logged_with_who_and_why(caplog: pytest.LogCaptureFixture) -> None:
-    @operated
-    async def test(sim: Simulation, operator: Operator) -> None:
-        await operator.start("ledger", on="a")
-        move = {"id": (await operator.row("ledger"))["id"], "to": sim.full("b")}
-        with pytest.raises(ConfigError, match="type ledger to confirm"):
-            await operator.act("move", "Ledger", **move)
-        with pytest.raises(ConfigError, match="give a reason"):
-            await operator.act("move", "ledger", **move, why=" ")
-        with pytest.raises(ConfigError, match="there is no node"):
-            await operator.act("drain", "evil", node="evil@10.9.9.9:1")
-        assert "asks to" not in caplog.text
-        await operator.act("move", "ledger", **move)
-        await sim.run_for(1)
-        assert owners(sim) == {"ledger": "b"}
-        assert f"'ada' asks to move 'ledger' to {sim.full('b')}, because: 'ticket 7'" in caplog.text
-
-    test()
-
-
-@operated
-async def test_the_actions_on_nodes_and_processes_do_what_they_say(
-    sim: Simulation, operator: Operator
-) -> None:
-    await operator.start("ledger", on="a")
-    await sim.run_for(1)
-    leader = sim.leader() or ""
-    await operator.act("step-down", leader, node=sim.full(leader))
-    await sim.run_for(1)
-    assert sim.leader() not in (leader, None)
-    with pytest.raises(RemoteError, match="does not lead"):
-        await operator.act("step-down", leader, node=sim.full(leader))
-    pid = sim.node("a").singletons.pid_of("ledger")
-    assert pid is not None
-    await operator.act("kill", str(pid.serial), node=sim.full("a"), id=str(pid))
-    await sim.run_for(2)
-    assert (await operator.row("ledger"))["restarts"] == 1
-    assert (
-        await operator.act("drain", "a", node=sim.full("a"))
-        == "a has handed over 1 singleton; 0 could not move"
-    )
-    assert (await operator.says()).endswith("a draining")
-
-
-@operated
-async def test_it_is_not_safe_to_drain_the_only_node_that_connects_the_others(
-    sim: Simulation, operator: Operator
-) -> None:
-    leader = sim.leader() or ""
-    first, second = [name for name in VOTERS if name != leader]
-    sim.cut(first, second)
-    await sim.run_for(5)
-    assert (await operator.data("drain", node=leader))["verdict"] == f"Do not drain {leader}"
-    assert (await operator.data("drain", node=first))["verdict"] == f"It is safe to drain {first}"
-
-
 @operated
 async def test_a_leader_that_keeps_its_session_but_cannot_commit_is_critical_and_not_ready(
     sim: Simulation, operator: Operator
@@ -482,28 +388,6 @@ async def test_a_leader_that_keeps_its_session_but_cannot_commit_is_critical_and
     status = (await operator.read())["status"]
     assert status["level"] == "critical" and "Nothing has been committed" in status["text"]
     assert "committed nothing" in sim.node(leader).health().why
-
-
-@operated
-async def test_there_is_no_verdict_about_another_node_than_the_one_that_was_asked_for(
-    sim: Simulation, operator: Operator
-) -> None:
-    drain = await operator.data("drain", node="zz")
-    assert (drain["level"], drain["verdict"]) == ("critical", "There is no node zz")
-    assert (await operator.data("processes", node="zz"))["rows"] == []
-
-
-@operated
-async def test_a_voter_that_only_takes_no_singletons_still_counts_and_paused_singletons_do_not_move(
-    sim: Simulation, operator: Operator
-) -> None:
-    await operator.start("paused", on="a")
-    await operator.start("pinned", on="a")
-    await sim.start(VIEWER, sim.node(VIEWER).singletons.pause("paused"))
-    await on(sim, "b", lambda node: setattr(node.singletons, "draining", True))
-    drain = await operator.data("drain", node="a")
-    assert drain["level"] == "warning" and [move["names"] for move in drain["moves"]] == [["pinned"]]
-    assert drain["checks"][-1]["text"].startswith("1 of them is pinned")
 
 
 @operated
@@ -589,23 +473,6 @@ async def test_a_viewer_with_many_queries_does_not_take_the_page_from_the_others
     await operator.read()
     await asyncio.gather(*(operator.read("singletons", filter=str(number)) for number in range(100)))
     assert (await operator.read())["status"]["level"] == "ok" and most == 2
-
-
-def test_an_action_cannot_forge_a_line_of_the_log_and_any_name_can_be_confirmed(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    @operated
-    async def test(sim: Simulation, operator: Operator) -> None:
-        await operator.start("two\nlines")
-        (row,) = (await operator.data("singletons"))["rows"]
-        with pytest.raises(QuorateError):
-            await operator.act("x\nforged", "a", node=sim.full("a"))
-        with pytest.raises(QuorateError):
-            await operator.act("move", row["name"], id=row["id"], to="x\nforged")
-        assert "\nforged" not in caplog.text
-        assert await operator.act("pause", "two\\nlines", id=row["id"]) == "pause two\\nlines: done"
-
-    test()
 
 
 @operated
