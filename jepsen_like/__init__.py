@@ -32,9 +32,9 @@ from .checkers import (
 )
 from .history import Completion, History, HistoryError, Op
 from .linear import LinearResult, check_linearizable, parse_history
-from .live.network import FaultyNetwork
-from .live.taps import Evidence
 from .nemesis import Fault, Nemesis, plan
+from .real.in_process.network import FaultyNetwork
+from .real.in_process.taps import Evidence
 from .record import FaultRecord, RunRecord, Window
 from .report import render
 from .runs.campaign import Tally, parse_seeds, run_campaign, run_one

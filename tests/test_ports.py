@@ -20,7 +20,8 @@ REAL_RUNTIME = {
     "core/discovery/multicast.py",
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
 }
-SIMULATED = "jepsen_like/simulation/"  # the other side of the ports: it makes time and randomness itself
+# The other side of the ports: they make the time, the networks and the disks that nodes get.
+SURROUNDINGS = ("jepsen_like/simulation/", "jepsen_like/real/")
 MODULES = {"time", "random", "uuid", "secrets", "socket", "tempfile", "fcntl", "pickle", "marshal", "shelve"}
 CALLS = {
     "open": "the Disk port",
@@ -47,7 +48,7 @@ def sources() -> list[pathlib.Path]:
     files = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")]
     names = {path: path.relative_to(ROOT).as_posix() for path in files}
     return sorted(
-        path for path in files if names[path] not in REAL_RUNTIME and not names[path].startswith(SIMULATED)
+        path for path in files if names[path] not in REAL_RUNTIME and not names[path].startswith(SURROUNDINGS)
     )
 
 

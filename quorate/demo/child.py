@@ -15,8 +15,8 @@ from typing import Any
 
 from quorate.core import Clock, Process, RealClock, RealDisk, RealEntropy, RealNetwork, Runtime
 from quorate.core.runtime.real import resident_bytes
-from quorate.jepsen_like.live.forward import Forward
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.forward import Forward
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from quorate.loop import run_command
 from quorate.node import Node
 

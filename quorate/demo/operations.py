@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.consensus import NoQuorum, Overloaded, StoreStopped
 from quorate.core import Busy, CallCycle, EncodeError, NoProcess, NotCallable, Ref, TooLarge
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from quorate.node import Node
 from quorate.registry import Name
 

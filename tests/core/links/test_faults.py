@@ -9,7 +9,7 @@ import pytest
 from quorate.core.links.config import LinkConfig
 from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel, Internal, encode_frame
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     Knot,
     both_loops,

@@ -10,7 +10,7 @@ from quorate.core.authentication.handshake import Refusal
 from quorate.core.links.config import LinkConfig
 from quorate.core.runtime.real import RealClock, RealNetwork
 from quorate.core.values.frames import Channel, Internal, Lane, encode_frame
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     Knot,
     RawLink,

@@ -18,7 +18,7 @@ from quorate.core.runtime.ports import ServerTLS
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork, tls_context
 from quorate.core.runtime.safe_logger import RECORDS_LIMIT
 from quorate.core.values.frames import Channel
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import (
     COOKIE,
     Knot,

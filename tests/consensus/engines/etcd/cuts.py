@@ -15,8 +15,8 @@ from pathlib import Path
 
 from quorate.consensus import Store, Timing
 from quorate.core import RealClock, RealNetwork
-from quorate.jepsen_like.live.forward import Forward
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.forward import Forward
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.consensus.conformance.conformance import CUT, Case, Engine, suite
 
 from .engine import EtcdCluster

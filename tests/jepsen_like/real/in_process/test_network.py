@@ -9,7 +9,7 @@ import pytest
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import RealNetwork
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import PATIENCE_S, RawPeer, both_loops, run_on, until
 from tests.support import ManualClock, turns
 

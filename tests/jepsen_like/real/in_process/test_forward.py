@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from quorate.core import RealNetwork
-from quorate.jepsen_like.live.forward import Forward
-from quorate.jepsen_like.live.network import FaultyNetwork
+from quorate.jepsen_like.real.in_process.forward import Forward
+from quorate.jepsen_like.real.in_process.network import FaultyNetwork
 from tests.core.links.support import until
 from tests.support import run
 
