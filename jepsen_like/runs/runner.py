@@ -14,6 +14,7 @@ import shlex
 import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Literal
 
 from quorate.cluster_store import REPLICATED, require_packages
@@ -33,10 +34,18 @@ from quorate.jepsen_like.nemesis import (
     select,
 )
 from quorate.jepsen_like.record import LeaderRecord, RunRecord, Window
-from quorate.jepsen_like.simulation import Hang, Simulation, SimulationError, Stream, simulate
+from quorate.jepsen_like.simulation import Hang, SimEvent, Simulation, SimulationError, Stream, simulate
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.watchdogs import Watchdogs
-from quorate.jepsen_like.workloads import WITNESS_S, PlannedOp, RunContext, Workload, carry_out, find_workload
+from quorate.jepsen_like.workloads import (
+    WITNESS_S,
+    PlannedOp,
+    RunContext,
+    SimContext,
+    Workload,
+    carry_out,
+    find_workload,
+)
 from quorate.presets import Preset, times_of
 
 from .majority import MajorityProbe
@@ -189,7 +198,8 @@ class RunSpec:
     def _planned_faults(self) -> tuple[Fault, ...]:
         if self.faults == "none":
             return ()
-        untouched = find_workload(self.workload).untouched
+        workload = find_workload(self.workload)
+        untouched = (*workload.fatal, *workload.untouched)
         if not self.spares:
             untouched = (*untouched, "voter")
         if self.store == "pysyncobj":
@@ -293,9 +303,11 @@ async def _main(this: _Run, trace: bool) -> None:
         watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
         try:
             await sim.run_for(WARM_UP_S)
-            context = this.context = RunContext(sim, spec.seed)
+            context = this.context = SimContext(sim, spec.seed)
             nemesis = this.nemesis = Nemesis(sim, spec.plan, context.history)
-            sim.on_event(lambda event: workload.happened(context, event))
+            sim.on_event(partial(_happened, workload, context))
+            for name in sim.names:
+                workload.enter(context, name)
             await workload.begin(context)
             watching = asyncio.create_task(_watch(this, context), name="witness")
             clients = asyncio.create_task(carry_out(context, workload, spec.operations), name="clients")
@@ -327,6 +339,12 @@ async def _main(this: _Run, trace: bool) -> None:
             this.longest_turns_s = {name: sim.longest_turn_s(name) for name in sim.names}
             this.trace_hash = sim.trace_hash()
             this.lines = sim.trace.lines
+
+
+def _happened(workload: Workload, context: RunContext, event: SimEvent) -> None:
+    if event.kind == "ready":
+        workload.enter(context, event.node)
+    workload.happened(context, event)
 
 
 async def _watch(this: _Run, context: RunContext) -> None:

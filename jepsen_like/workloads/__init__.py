@@ -7,16 +7,16 @@ from quorate.core import ConfigError
 
 from .base import (
     WITNESS_S,
-    Outcome,
     PlannedOp,
-    RunContext,
     Skipped,
     Workload,
     carry_out,
     no_surprises,
+    on_all,
     planned,
     probe,
 )
+from .context import Outcome, RunContext, SimContext
 from .crowd import CrowdWorkload
 from .durable import DurableWorkload
 from .entities import EntitiesWorkload
@@ -25,9 +25,9 @@ from .jobs import JobsWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
 from .partitioned import PartitionedWorkload
-from .register import RegisterWorkload
+from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
-from .singletons import SingletonsWorkload
+from .singletons import HandoffWorkload, SingletonsWorkload
 
 WORKLOADS: dict[str, type[Workload]] = {
     workload.name: workload
@@ -35,11 +35,13 @@ WORKLOADS: dict[str, type[Workload]] = {
         RegistryWorkload,
         GroupsWorkload,
         SingletonsWorkload,
+        HandoffWorkload,
         EntitiesWorkload,
         JobsWorkload,
         PartitionedWorkload,
         DurableWorkload,
         RegisterWorkload,
+        StoreWorkload,
         MessagesWorkload,
         CrowdWorkload,
         MemoryWorkload,
@@ -70,6 +72,7 @@ __all__ = [
     "DurableWorkload",
     "EntitiesWorkload",
     "GroupsWorkload",
+    "HandoffWorkload",
     "JobsWorkload",
     "MemoryWorkload",
     "MessagesWorkload",
@@ -79,12 +82,15 @@ __all__ = [
     "RegisterWorkload",
     "RegistryWorkload",
     "RunContext",
+    "SimContext",
     "SingletonsWorkload",
     "Skipped",
+    "StoreWorkload",
     "Workload",
     "carry_out",
     "find_workload",
     "no_surprises",
+    "on_all",
     "planned",
     "probe",
 ]

@@ -1,33 +1,31 @@
-"""The base of all workloads: operations as data, the clients that carry them out, and the context of a run.
+"""The base of all workloads: operations as data, and the clients that carry them out.
 
 The operations of a run are planned beforehand, as a list, so that a failing run can be repeated with fewer of them. Each
 client runs on one node, as part of its process. It is paused with the node, and if the node dies, the outcome of its
 operation is unknown, as it would be for a real client.
 
-`RunContext` owns the history. Every operation that was invoked is in it. An undocumented error makes the run invalid.
+Every operation that was invoked is in the history. An undocumented error makes the run invalid.
 """
 
 import asyncio
-import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
-from quorate.consensus import (
-    DiskFailed,
-    NoQuorum,
-    OutcomeUnknown,
-    Overloaded,
-    SessionLost,
-    StoreError,
-    StoreStopped,
-)
-from quorate.core import QuorateError, sleep
-from quorate.jepsen_like.history import Completion, History, Op
+from quorate.consensus import OutcomeUnknown
+from quorate.core import QuorateError
+from quorate.jepsen_like.checkers import Holding, check_convergence
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
-from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, SimEvent, Simulation, Stream
+from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
+
+from .context import RunContext
+
+T = TypeVar("T")
+
+View = Mapping[str, Holding]
 
 LATE_S = 2.0  # a client skips an operation that it would begin later than this
 CLIENTS_PER_NODE = 2
@@ -56,87 +54,38 @@ class PlannedOp:
         return cls(**record)
 
 
-Outcome = tuple[Completion, Any]
-
-
 class Skipped(Exception):
     """The operation has nothing to act on, so it is not invoked."""
-
-
-class RunContext:
-    """The state of one run that its workload may use."""
-
-    def __init__(self, sim: Simulation, seed: int) -> None:
-        self.sim = sim
-        self.seed = seed
-        self.history = History()
-        self.stream: Stream = sim.tape.stream("workload")
-        self.surprises: list[str] = []  # undocumented errors
-        self.started_s = sim.now
-
-    @property
-    def now(self) -> float:
-        return self.sim.now
-
-    def note(self, process: int | str, f: str, key: str | None = None, value: Any = None) -> Op:
-        """Record an observation, in the history and in the trace."""
-        op = self.history.note(self.now, process, f, key, value)
-        self.sim.trace.event(self.now, f"{process} {f} {key} {value}")
-        return op
-
-    def invoke(self, process: int | str, f: str, key: str | None = None, value: Any = None) -> Op:
-        op = self.history.invoke(self.now, process, f, key, value)
-        self.sim.trace.event(self.now, f"{process} invokes {f} {key} {value}")
-        return op
-
-    def complete(self, invoked: Op, type_: Completion, value: Any = None) -> Op:
-        op = self.history.complete(self.now, invoked, type_, value)
-        self.sim.trace.event(self.now, f"{invoked.process} {type_} {invoked.f} {invoked.key} {op.value}")
-        return op
-
-    def surprise(self, where: str, error: BaseException) -> None:
-        """Record an undocumented error. It makes the run invalid."""
-        text = "".join(traceback.format_exception(error)[-3:]).strip().replace("\n", " | ")
-        self.surprises.append(f"{where} at {self.now:.3f} s: {text}")
-
-    async def operation(
-        self,
-        process: int,
-        f: str,
-        key: str,
-        value: Any,
-        action: Callable[[], Awaitable[Outcome]],
-    ) -> bool:
-        """Invoke, act and complete. Returns False if the outcome is unknown: `process` must then not be used again."""
-        invoked = self.invoke(process, f, key, value)
-        try:
-            type_, result = await action()
-        except (NoQuorum, SessionLost, StoreStopped, Overloaded) as error:
-            type_, result = "fail", {"error": type(error).__name__}
-        except (OutcomeUnknown, DiskFailed) as error:
-            type_, result = "info", {"error": type(error).__name__}
-        except (QuorateError, AssertionError, LookupError, ValueError, TypeError, AttributeError) as error:
-            self.surprise(f"{f} {key}", error)
-            type_, result = "info", {"error": type(error).__name__}
-        self.complete(invoked, type_, result)
-        return type_ != "info"
 
 
 class Workload(ABC):
     """What the clients do, what the witnesses observe, and what must hold. One object serves one run.
 
-    `untouched` lists groups and kinds of faults that cannot affect the workload, or that it cannot survive. The plan leaves
-    them out.
+    `enter` and `act` run on the nodes, and the other methods in the harness: see `RunContext`. Plans leave out the groups
+    and kinds of faults in `fatal`, which the workload cannot survive. Simulated plans also leave out those in `untouched`,
+    which cannot affect it.
     """
 
     name: ClassVar[str]
     doc: ClassVar[str]
     exports: tuple[Any, ...] = ()
+    fatal: ClassVar[tuple[str, ...]] = ()
     untouched: ClassVar[tuple[str, ...]] = ()
+    simulated_only: ClassVar[bool] = False
+    needs_node: ClassVar[bool] = True
+    """If False, clients on real processes get no `Node`. They talk to the program of `command` or `--node-command`."""
 
     @abstractmethod
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         """Return operations for `time_s` seconds, about `rate` of them per second. Pure."""
+
+    def command(self, context: RunContext, node: str) -> Sequence[str]:
+        """Return the program that runs on a real machine, with the placeholders of `--node-command`. Empty: a `Node`."""
+        return ()
+
+    def enter(self, context: RunContext, node: str) -> None:
+        """Prepare a node for its clients, after each of its starts."""
+        return
 
     async def begin(self, context: RunContext) -> None:
         """Prepare the run. All nodes are ready, and no fault has been injected yet."""
@@ -147,7 +96,7 @@ class Workload(ABC):
         """Carry out one operation in the node's process. Returns what `RunContext.operation` returns. Raises `Skipped`."""
 
     def witness(self, context: RunContext) -> None:
-        """Observe the nodes. Called every `WITNESS_S` seconds of simulated time."""
+        """Observe the nodes of a simulation. Called every `WITNESS_S` seconds."""
         return
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
@@ -155,12 +104,22 @@ class Workload(ABC):
         return
 
     async def settle(self, context: RunContext) -> None:
-        """Probe the nodes and read the final state. All faults are healed, and the clients are done."""
+        """Probe the nodes, and record the final state. All faults are healed, and the clients are done."""
         return
 
     @abstractmethod
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
-        """Return the verdicts. Called after the simulation has ended."""
+        """Return the verdicts, from `context.history` alone. Called after the run, and for kept histories."""
+
+    def check_so_far(self, history: History) -> list[Verdict]:
+        """Return the verdicts that need no complete history, for the live view of a real run."""
+        return []
+
+    async def _perform(self, context: RunContext, node: str, process: int, op: dict[str, Any]) -> bool:
+        try:
+            return await self.act(context, node, process, PlannedOp.from_json(op))
+        except Skipped:
+            return True
 
 
 def planned(
@@ -193,25 +152,31 @@ async def carry_out(context: RunContext, workload: Workload, ops: Sequence[Plann
 
 
 async def _client(context: RunContext, workload: Workload, number: int, ops: Sequence[PlannedOp]) -> None:
-    sim = context.sim
-    node = sim.names[number % len(sim.names)]
-    process = context.history.new_process()
+    node = context.nodes[number % len(context.nodes)]
+    process = context.new_process()
     for op in ops:
-        wait_s = context.started_s + op.at_s - sim.now
+        wait_s = context.started_s + op.at_s - context.now
         if wait_s > 0:
-            await sim.run_for(wait_s)
-        elif wait_s < -LATE_S:
-            continue
-        if not sim.ready(node):
+            await context.sleep(wait_s)
+        if context.over:
+            return
+        if wait_s < -LATE_S or not context.ready(node):
             continue
         try:
-            certain = await sim.start(node, workload.act(context, node, process, op))
-        except Skipped:
-            continue
+            certain = await context.on(node, workload._perform, process, op.as_json())
         except (NodeDied, NodeIsDown):
             certain = False
         if not certain:
-            process = context.history.new_process()
+            process = context.new_process()
+
+
+async def on_all(
+    context: RunContext, method: Callable[..., Coroutine[Any, Any, T]], *args: Any
+) -> dict[str, T]:
+    """Run a method of the workload on all ready nodes concurrently, and return the results by node."""
+    ready = [name for name in context.nodes if context.ready(name)]
+    results = await asyncio.gather(*(context.on(name, method, *args) for name in ready))
+    return dict(zip(ready, results, strict=True))
 
 
 async def probe(
@@ -221,27 +186,43 @@ async def probe(
     limit_s: float,
     action: Callable[[], Awaitable[Any]],
 ) -> None:
-    """Try `action` on a node until it succeeds, for at most `limit_s` seconds. Each try is recorded with f "probe"."""
+    """On a node: try `action` until it succeeds, for at most `limit_s` seconds. Each try is recorded with f "probe"."""
     until_s = context.now + limit_s
+    while context.now < until_s:
+        invoked = context.invoke(f"probe/{key}/{node}", "probe", key)
+        try:
+            await action()
+        except OutcomeUnknown:
+            context.complete(invoked, "info", {"error": "OutcomeUnknown"})
+        except QuorateError as error:
+            context.complete(invoked, "fail", {"error": type(error).__name__})
+        else:
+            context.complete(invoked, "ok")
+            return
+        await context.sleep(0.1)
+    context.note("witness", "gave up", key)  # so that the history lasts until the limit
 
-    async def tries() -> None:
-        while context.now < until_s:
-            invoked = context.invoke(f"probe/{key}/{node}", "probe", key)
-            try:
-                await action()
-            except OutcomeUnknown:
-                context.complete(invoked, "info", {"error": "OutcomeUnknown"})
-            except (StoreError, QuorateError) as error:
-                context.complete(invoked, "fail", {"error": type(error).__name__})
-            else:
-                context.complete(invoked, "ok")
-                return
-            await sleep(context.sim.clock, 0.1)
 
-    try:
-        await context.sim.start(node, tries())
-    except (NodeDied, NodeIsDown) as error:
-        context.surprise(f"probe {key}", error)
+def note_wrong(context: RunContext, problem: str) -> None:
+    """Record a problem that only the observer can see, with f "wrong"."""
+    context.note("witness", "wrong", None, problem)
+
+
+def note_views(context: RunContext, views: Mapping[str, View], truth: View) -> None:
+    """Record what the nodes know at the end, and what is true, for `check_views`."""
+    context.note("witness", "views", None, {"views": views, "truth": truth})
+
+
+def check_views(history: History) -> Verdict:
+    """Return the verdict of `check_convergence` on what `note_views` has recorded."""
+
+    def holdings(view: Mapping[str, Any]) -> View:
+        return {name: (owner, fence) for name, (owner, fence) in view.items()}
+
+    notes = history.notes("views")
+    last = notes[-1].value if notes else {"views": {}, "truth": {}}
+    views = {node: holdings(view) for node, view in last["views"].items()}
+    return check_convergence(views, holdings(last["truth"]))
 
 
 def no_surprises(context: RunContext, checked: int) -> Verdict:

@@ -9,11 +9,10 @@ miss its heartbeats (the verdict `turns`).
 import asyncio
 
 from quorate.consensus import Put
-from quorate.node import Node
 from quorate.registry import Claim, Name, Singleton
 
-from .base import RunContext
-from .registry import RegistryWorkload, owner
+from .context import RunContext
+from .registry import RegistryWorkload, Seat
 
 KEYS = 15_000
 BATCH = 100
@@ -37,18 +36,19 @@ class CrowdWorkload(RegistryWorkload):
     name = "crowd"
     doc = "the registry workload among thousands of names, keys and singletons"
     exports = (Idler,)
+    simulated_only = True
 
     async def begin(self, context: RunContext) -> None:
-        await super().begin(context)
         sim = context.sim
-        await asyncio.gather(*(sim.start(name, self._fill(sim.node(name), name)) for name in sim.names))
+        await asyncio.gather(*(context.on(name, self._fill) for name in sim.names))
         node = sim.node(sim.names[0])
         for first in range(0, SINGLETONS, 20):
             names = [Name(Idler, f"{PREFIX}{number}") for number in range(first, first + 20)]
             await asyncio.gather(*(node.singleton(name) for name in names))
 
-    async def _fill(self, node: Node, name: str) -> None:
+    async def _fill(self, context: RunContext, name: str) -> None:
         """Put keys under the node's session and register names. No fault has been injected yet."""
+        node = context.node(name)
         await node.ready()
         session = node.store.session.id
         assert session, "keys without a session would outlive their node"
@@ -59,10 +59,9 @@ class CrowdWorkload(RegistryWorkload):
                 *(node.store.txn([], batch) for batch in batches[first : first + CONCURRENT])
             )
         for number in range(NAMES):
-            pid = node.spawn(owner)
-            self._owners[pid] = f"{self._seats[name].holder}:{pid.serial}"
+            pid = self._spawn(context, self._seats[name])
             await node.registry.register(f"{PREFIX}{name}/{number}", pid)
 
-    def _sees(self, context: RunContext, name: str, claim: Claim) -> None:
+    def _sees(self, context: RunContext, seat: Seat, claim: Claim) -> None:
         if not str(claim.name).startswith(PREFIX):
-            super()._sees(context, name, claim)
+            super()._sees(context, seat, claim)

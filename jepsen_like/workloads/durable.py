@@ -6,7 +6,7 @@ a lost write and a lost reminder both show as a lost id.
 
 from typing import ClassVar
 
-from quorate.core import Ref, reentrant, sleep
+from quorate.core import Ref, reentrant
 from quorate.node import Node
 from quorate.registry import Durable, SingletonStatus
 
@@ -38,7 +38,7 @@ class DurableLedger(EntityLedger, Durable):
     @reentrant
     async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
         while await self.list_reminders():
-            await sleep(self.context.sim.clock, LOOK_S)
+            await self.context.sleep(LOOK_S)
         return [id_ for id_ in self._ids if id_ in self.state["confirmed"]]
 
 

@@ -8,50 +8,70 @@ What must hold:
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from quorate.core import GenServer, NoProcess, NotConnected, Ref
-from quorate.jepsen_like.checkers import check_convergence
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
-from quorate.jepsen_like.simulation import SimEvent, Stream
+from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Changes, Claim, ClaimLost, Entry, GroupMember, NameTaken, NotLocal
 
-from .base import Outcome, PlannedOp, RunContext, Skipped, Workload, no_surprises, planned
+from .base import (
+    PlannedOp,
+    Skipped,
+    Workload,
+    check_views,
+    no_surprises,
+    note_views,
+    note_wrong,
+    on_all,
+    planned,
+)
+from .context import Outcome, RunContext
 
 GROUPS = tuple(f"group/{number}" for number in range(3))
 NAMES = tuple(f"name/{number}" for number in range(4))
 SETTLE_S = 10.0  # after the heal, for all nodes to agree
 
-View = dict[str, tuple[str, int]]  # for `check_convergence`
+ARRIVE_S = 1.0  # for the last messages
+LAST = 10**9  # the number of the messages that are published after the heal
+
+View = dict[str, tuple[str, int]]  # for `note_views`
 
 
 class Collector(GenServer):
-    """Keeps the items that it is given, and the messages that it gets."""
+    """Keeps the items that it is given. It records them, and the messages that it gets."""
 
-    def __init__(self, collectors: "list[Collector]") -> None:
-        self.items: set[int] = set()
-        self.heard: list[tuple[str, str, int]] = []  # group, publisher, number
+    def __init__(self, context: RunContext, collectors: "list[Collector]") -> None:
+        self.context = context
+        self.items: set[str] = set()
+        self.last_heard: Counter[str] = Counter()  # the messages with the number `LAST`, by group
         self.groups: dict[str, int] = {}  # that it is in, with its metadata there
         self.claim: Claim | None = None
-        self.merged = False  # it has lost a conflict
         collectors.append(self)
 
-    def add(self, items: list[int]) -> None:
+    def add(self, items: list[str]) -> None:
         """Keep these items."""
         self.items.update(items)
+        self.context.note("witness", "kept", None, {"by": str(self.pid), "items": items})
 
-    def read(self) -> list[int]:
+    def read(self) -> list[str]:
         """Return all items."""
         return sorted(self.items)
 
     def handle_info(self, message: Any) -> None:
         if isinstance(message, tuple):
-            self.heard.append(message)
+            group, publisher, number = message
+            self.last_heard[group] += number == LAST
+            self.context.note(
+                "witness", "heard", group, {"by": str(self.pid), "from": publisher, "n": number}
+            )
 
 
 async def merge(loser: Ref[Collector], winner: Ref[Collector]) -> None:
@@ -71,6 +91,7 @@ class _Seat:
     node: Node
     collectors: list[Collector] = field(default_factory=list)
     watched: View = field(default_factory=dict)
+    number: int = 0  # of its last item, message or metadata
 
     def living(self) -> list[Collector]:
         return [one for one in self.collectors if not self.node.kernel.has_ended(one.pid)]
@@ -84,13 +105,6 @@ class GroupsWorkload(Workload):
 
     def __init__(self) -> None:
         self._seats: dict[str, _Seat] = {}
-        self._all_seats: list[_Seat] = []
-        self._number = 0  # of the last item, message or metadata
-        self._acknowledged: list[tuple[str, int]] = []
-        self._views: dict[str, View | None] = {}
-        self._truth: View = {}
-        self._survivors: list[Collector] = []
-        self._problems: list[str] = []  # of watches, and of the last publications
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         kinds = ("join",) * 3 + ("leave", "exit") + ("publish", "register", "add") * 4
@@ -101,38 +115,28 @@ class GroupsWorkload(Workload):
 
         return planned(stream, nodes, time_s, rate, draw)
 
-    async def begin(self, context: RunContext) -> None:
-        for name in context.sim.names:
-            self._take_seat(context, name)
+    def enter(self, context: RunContext, node: str) -> None:
+        self._seats[node] = _Seat(context.node(node))
+        watching = asyncio.ensure_future(context.on(node, self._watch))
+        watching.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
 
-    def happened(self, context: RunContext, event: SimEvent) -> None:
-        if event.kind == "ready":
-            self._take_seat(context, event.node)
-
-    def _take_seat(self, context: RunContext, name: str) -> None:
-        node = context.sim.node(name)
-        if name in self._seats and self._seats[name].node is node:
-            return
-        seat = self._seats[name] = _Seat(node)
-        self._all_seats.append(seat)
-
-        async def watch() -> None:
-            await asyncio.gather(
-                self._follow(seat, node.registry.watch("name/", scope="available"), _owner),
-                *(self._follow(seat, node.groups.watch(group), partial(_member, group)) for group in GROUPS),
-            )
-
-        context.sim.start(name, watch()).add_done_callback(
-            lambda ended: ended.cancelled() or ended.exception()
+    async def _watch(self, context: RunContext, node: str) -> None:
+        seat = self._seats[node]
+        follow = partial(self._follow, context, seat)
+        await asyncio.gather(
+            follow(seat.node.registry.watch("name/", scope="available"), _owner),
+            *(follow(seat.node.groups.watch(group), partial(_member, group)) for group in GROUPS),
         )
 
-    async def _follow(self, seat: _Seat, changes: Changes[Any], shown: Callable[[Any], View]) -> None:
+    async def _follow(
+        self, context: RunContext, seat: _Seat, changes: Changes[Any], shown: Callable[[Any], View]
+    ) -> None:
         async with changes:
             async for change in changes:
                 for key, value in ({} if change.before is None else shown(change.before)).items():
                     if seat.watched.pop(key, None) != value or change.before == change.now:
-                        self._problems.append(
-                            f"a watch on {seat.node.name} has a gap or a repeat before {change}"
+                        note_wrong(
+                            context, f"a watch on {seat.node.name} has a gap or a repeat before {change}"
                         )
                 seat.watched |= {} if change.now is None else shown(change.now)
 
@@ -140,7 +144,7 @@ class GroupsWorkload(Workload):
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         seat = self._seats[node]
-        self._number = number = self._number + 1
+        seat.number = number = seat.number + 1
         living = seat.living()
         if op.f in ("leave", "exit") and not living:
             raise Skipped
@@ -149,13 +153,13 @@ class GroupsWorkload(Workload):
         async def action() -> Outcome:
             match op.f:
                 case "register":
-                    return await self._register(seat, op.key, op.value)
+                    return await self._register(context, seat, op.key, op.value)
                 case "add":
-                    return await self._add(seat, op.key, number)
+                    return await self._add(seat, op.key, f"{node}#{seat.node.creation}/{number}")
                 case "publish":
                     return "ok", seat.node.groups.publish(op.key, (op.key, str(seat.node.pid), number))
                 case "join":
-                    member = chosen if chosen is not None and op.value % 3 else await _start(seat)
+                    member = chosen if chosen is not None and op.value % 3 else await _start(context, seat)
                     seat.node.groups.join(op.key, member.pid, metadata=number)
                     member.groups[op.key] = number
                 case "leave" if chosen is not None:
@@ -167,11 +171,11 @@ class GroupsWorkload(Workload):
 
         return await context.operation(process, op.f, op.key, number, action)
 
-    async def _register(self, seat: _Seat, name: str, metadata: int) -> Outcome:
-        collector = await _start(seat)
+    async def _register(self, context: RunContext, seat: _Seat, name: str, metadata: int) -> Outcome:
+        collector = await _start(context, seat)
 
         def lost(reason: ClaimLost) -> None:
-            collector.merged = True
+            context.note("witness", "merged", name, str(collector.pid))
             seat.node.exit(collector.pid, reason)
 
         try:
@@ -189,93 +193,108 @@ class GroupsWorkload(Workload):
             return "fail", {"error": type(error).__name__}
         return "ok", str(collector.pid)
 
-    async def _add(self, seat: _Seat, name: str, item: int) -> Outcome:
+    async def _add(self, seat: _Seat, name: str, item: str) -> Outcome:
         try:
             await seat.node.registry.named(name, scope="available").within(0.5).call(Collector.add, [item])
         except (NoProcess, NotConnected) as error:
             return "fail", {"error": type(error).__name__}
-        self._acknowledged.append((name, item))
-        return "ok", None
+        return "ok", item
 
     # -- the end -------------------------------------------------------------------------------------------
 
     async def settle(self, context: RunContext) -> None:
         """Wait until all views are right, read them, and publish from every node."""
-        sim = context.sim
-        seats = {name: self._seats[name] for name in sim.names if sim.ready(name)}
-        for name, seat in seats.items():  # so that no run ends with nothing to compare
-            await sim.start(name, self._join_last(seat))
-        await sim.run_for(SETTLE_S)
-        self._survivors = [collector for seat in seats.values() for collector in seat.living()]
-        for collector in self._survivors:
-            for group, metadata in collector.groups.items():
-                self._truth |= _member(group, GroupMember(collector.pid, metadata))
-            if collector.claim is not None:
-                name = str(collector.claim.name)
-                if name in self._truth or not collector.claim.valid():
-                    self._problems.append(f"the conflict of {collector.pid} about {name} was not resolved")
-                self._truth[name] = str(collector.pid), 0
-        for name, seat in seats.items():
-            self._views[name], self._views[f"the watches of {name}"] = _view(seat.node), seat.watched
-            await sim.start(name, self._publish_last(context, seat))
-        await sim.run_for(1.0)
-        for collector in self._survivors:
-            for group in collector.groups:
-                heard = sum(
-                    (message[0], message[2]) == (group, self._number + 1) for message in collector.heard
-                )
-                if heard != len(seats):
-                    self._problems.append(
-                        f"{collector.pid} got {heard} of the last {len(seats)} messages to {group}"
-                    )
+        await on_all(context, self._join_last)  # so that no run ends with nothing to compare
+        await context.sleep(SETTLE_S)
+        truth: View = {}
+        views: dict[str, View] = {}
+        states = await on_all(context, self._state)
+        for node, (own, view, watched) in states.items():
+            for name in sorted(own.keys() & truth.keys()):
+                note_wrong(context, f"the conflict of {own[name][0]} about {name} was not resolved")
+            truth |= own
+            views |= {node: view, f"the watches of {node}": watched}
+        note_views(context, views, truth)
+        for node in states:
+            await context.on(node, self._publish_last, context.new_process())
+        await context.sleep(ARRIVE_S)
+        await on_all(context, self._count_last, len(states))
 
-    async def _join_last(self, seat: _Seat) -> None:
-        collector = await _start(seat)
+    async def _join_last(self, context: RunContext, node: str) -> None:
+        seat = self._seats[node]
+        collector = await _start(context, seat)
         seat.node.groups.join(GROUPS[0], collector.pid, metadata=0)
         collector.groups[GROUPS[0]] = 0
 
-    async def _publish_last(self, context: RunContext, seat: _Seat) -> None:
-        invoked = context.invoke(context.history.new_process(), "publish", "all groups")
+    async def _state(self, context: RunContext, node: str) -> tuple[View, View, View]:
+        """Return what is true of the node's own processes, what the node knows, and what its watches have reported."""
+        seat = self._seats[node]
+        own: View = {}
+        for collector in seat.living():
+            for group, metadata in collector.groups.items():
+                own |= _member(group, GroupMember(collector.pid, metadata))
+            if collector.claim is not None:
+                name = str(collector.claim.name)
+                if name in own or not collector.claim.valid():
+                    note_wrong(context, f"the conflict of {collector.pid} about {name} was not resolved")
+                own[name] = str(collector.pid), 0
+        return own, _view(seat.node), seat.watched
+
+    async def _publish_last(self, context: RunContext, node: str, process: int) -> None:
+        here = context.node(node)
+        invoked = context.invoke(process, "publish", "all groups")
         for group in GROUPS:
-            seat.node.groups.publish(group, (group, str(seat.node.pid), self._number + 1))
+            here.groups.publish(group, (group, str(here.pid), LAST))
         context.complete(invoked, "ok")
 
+    async def _count_last(self, context: RunContext, node: str, published: int) -> None:
+        for collector in self._seats[node].living():
+            for group in collector.groups:
+                if (heard := collector.last_heard[group]) != published:
+                    note_wrong(
+                        context, f"{collector.pid} got {heard} of the last {published} messages to {group}"
+                    )
+
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
-        collectors = [collector for seat in self._all_seats for collector in seat.collectors]
-        return [
-            check_convergence(self._views, self._truth),
-            self._check_messages(collectors),
-            self._check_merges(collectors),
-            no_surprises(context, len(context.history)),
-        ], []
+        history = context.history
+        verdicts = [check_views(history), _check_messages(history), _check_merges(history)]
+        return [*verdicts, no_surprises(context, len(history))], []
 
-    def _check_messages(self, collectors: list[Collector]) -> Verdict:
-        problems, count = list(self._problems), 0
-        for collector in collectors:
-            last: dict[tuple[str, str], int] = {}
-            for group, publisher, number in collector.heard:
-                if number <= last.get((group, publisher), 0):
-                    problems.append(f"{collector.pid} got message {number} to {group} late, or twice")
-                last[group, publisher], count = number, count + 1
-        return judge(
-            "groups", problems, count, f"{count:,} messages in order, no gap in a watch, no open conflict"
-        )
-
-    def _check_merges(self, collectors: list[Collector]) -> Verdict:
-        """A process that has not lost a conflict either still has its items, or has ended for another reason."""
-        kept = {item for collector in collectors if not collector.merged for item in collector.items}
-        problems = [
-            f"item {item} of {name} was lost in a conflict"
-            for name, item in self._acknowledged
-            if item not in kept
-        ]
-        conflicts = sum(collector.merged for collector in collectors)
-        summary = f"{len(self._acknowledged):,} items acknowledged, {conflicts:,} conflicts merged"
-        return judge("merges", problems, len(self._acknowledged), summary)
+    def check_so_far(self, history: History) -> list[Verdict]:
+        return [_check_messages(history)]
 
 
-async def _start(seat: _Seat) -> Collector:
-    ref = await seat.node.start(Collector, seat.collectors)
+def _check_messages(history: History) -> Verdict:
+    problems, heard = [op.value for op in history.notes("wrong")], history.notes("heard")
+    last: dict[tuple[object, ...], int] = {}
+    for op in heard:
+        member, number = op.value["by"], op.value["n"]
+        stream = member, op.key, op.value["from"]
+        if number <= last.get(stream, 0):
+            problems.append(f"{member} got message {number} to {op.key} late, or twice (entry {op.index})")
+        last[stream] = number
+    summary = f"{len(heard):,} messages in order, no gap in a watch, no open conflict"
+    return judge("groups", problems, len(heard), summary)
+
+
+def _check_merges(history: History) -> Verdict:
+    """A process that has not lost a conflict either still has its items, or has ended for another reason."""
+    merged = {op.value for op in history.notes("merged")}
+    kept = {
+        item for op in history.notes("kept") if op.value["by"] not in merged for item in op.value["items"]
+    }
+    added = [op for op in history if (op.f, op.type) == ("add", "ok")]
+    problems = [
+        f"item {op.value} of {op.key} was lost in a conflict (entry {op.index})"
+        for op in added
+        if op.value not in kept
+    ]
+    summary = f"{len(added):,} items acknowledged, {len(merged):,} conflicts merged"
+    return judge("merges", problems, len(added), summary)
+
+
+async def _start(context: RunContext, seat: _Seat) -> Collector:
+    ref = await seat.node.start(Collector, context, seat.collectors)
     return next(one for one in reversed(seat.collectors) if one.pid == ref.pid)
 
 

@@ -8,13 +8,13 @@ from collections import Counter
 from datetime import datetime
 from typing import ClassVar
 
-from quorate.core import Ref, sleep
+from quorate.core import Ref
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, every, idempotent
 
-from .base import RunContext
+from .context import RunContext
 from .singletons import Ledger, SingletonsWorkload
 
 PERIOD_S = 1
@@ -37,13 +37,13 @@ class JobLedger(Ledger):
 
     @every(PERIOD_S, missed="all")
     async def at_least_once(self, at: datetime) -> None:
-        await sleep(self.context.sim.clock, WORK_S)
+        await self.context.sleep(WORK_S)
         self._fired("at least once", at)
 
     @every(PERIOD_S, missed="once", repeat=False)
     async def at_most_once(self, at: datetime) -> None:
         self._fired("at most once", at)
-        await sleep(self.context.sim.clock, WORK_S)
+        await self.context.sleep(WORK_S)
 
     def _fired(self, job: str, at: datetime) -> None:
         self._tell(job)

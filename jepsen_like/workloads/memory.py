@@ -7,14 +7,11 @@ acknowledged id must be in its notebook exactly once at the end.
 
 from typing import Any
 
-from quorate.core import sleep
 from quorate.registry import Parked
 
-from .base import RunContext
-from .singletons import Ledger, SingletonsWorkload
+from .context import RunContext
+from .singletons import PADDING, Ledger, SingletonsWorkload
 
-PADDING = "x" * 300_000
-"""Makes the state too large for a single message between nodes."""
 FAILURES = 0.1  # the share of starts that fail
 SETTLE_S = 70.0  # after the heal, until the states of cut-off owners are reconciled
 
@@ -32,7 +29,7 @@ class Notebook(Ledger):
 
     async def reconcile(self, parked: Parked[list[Any]]) -> None:
         if self.context.stream.chance(0.3):
-            await sleep(self.context.sim.clock, 0.5)
+            await self.context.sleep(0.5)
         known = set(parked.base or ())
         self._ids += [id_ for id_ in parked.state[:-1] if id_ not in known]
         if self.context.stream.chance(0.5):
@@ -47,9 +44,9 @@ class MemoryWorkload(SingletonsWorkload):
 
     name = "memory"
     doc = "calls and moves of singletons that keep large states only in memory"
-    untouched = ("kill", "crash", "disk", "rot", "directory", "voter-removed")
+    fatal = ("kill", "crash", "disk", "rot", "directory", "voter-removed", "restart")
     ledger = Notebook
 
     async def settle(self, context: RunContext) -> None:
-        await context.sim.run_for(SETTLE_S)
+        await context.sleep(SETTLE_S)
         await super().settle(context)

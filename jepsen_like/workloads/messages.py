@@ -8,8 +8,9 @@ fragments, and must arrive whole. The store is not involved.
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from quorate.core import CallError, Clock, Down, GenServer, NodeDown, NodeLost, Pid, Process, sleep
@@ -19,7 +20,8 @@ from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 
-from .base import LIVE_S, Outcome, PlannedOp, RunContext, Workload, no_surprises, planned, probe
+from .base import LIVE_S, PlannedOp, Workload, no_surprises, note_wrong, on_all, planned, probe
+from .context import Outcome, RunContext
 
 BURST = 5  # the most messages that one operation sends
 QUIET_S = 8.0  # at the end, until the last messages and DOWNs have arrived and silent peers are given up
@@ -71,9 +73,8 @@ class MessagesWorkload(Workload):
     def __init__(self) -> None:
         self._places: dict[str, _Place] = {}
         self._questions = itertools.count(1)
-        self._answers = 0
-        self._wrong: list[str] = []
-        self._quiet_s = 0.0
+        # The harness knows each node's creation, and the serials of its actor and its server (0: not started yet).
+        self._serials: dict[str, tuple[int, int, int]] = {}
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         kinds = ("send",) * 8 + ("ask",) * 6 + ("monitor",) * 2 + ("exit",)
@@ -83,160 +84,165 @@ class MessagesWorkload(Workload):
 
         return planned(stream, nodes, time_s, rate, draw)
 
-    async def begin(self, context: RunContext) -> None:
-        for name in context.sim.names:
-            self._take_place(context, name)
-
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         place = self._places[node]
-        target = self._places[op.key]
+        creation, *serials = await context.ask(self._serials_of, op.key)
+        actor, server = (Pid(context.full(op.key), creation, serial) for serial in serials)
 
         async def send() -> Outcome:
-            label = _label(target, target.actor)
+            label = _label(context, actor)
             numbers = place.sent.setdefault(label, itertools.count(1))
             for _ in range(op.value):
                 number = next(numbers)
                 context.note(place.label, "sent", None, {"to": label, "n": number})
-                place.node.send(target.actor, (place.label, number, _padding(number)))
-            if context.sim.full(op.key) not in (
-                place.node.name,
-                *place.node.nodes(),
-            ):  # there was no link, so the message was dropped
+                place.node.send(actor, (place.label, number, _padding(number)))
+            if actor.node not in (place.node.name, *place.node.nodes()):  # without a link, they were dropped
                 context.note(f"link/{node}", "gap", None, {"between": [node, op.key]})
             return "ok", op.value
 
         async def ask() -> Outcome:
-            if target.echo is None:
+            if not server.serial:
                 return "fail", {"error": "no server yet"}
             number = next(self._questions)
-            echo = place.node.ref(target.echo, Echo)
+            echo = place.node.ref(server, Echo).within(ASK_S)
             try:
-                answer, padding = await echo.within(ASK_S).call(
-                    Echo.echo, number, _padding(number), THINK_S * op.value
-                )
+                answer, padding = await echo.call(Echo.echo, number, _padding(number), THINK_S * op.value)
             except CallError as error:
                 return "info", {"error": type(error).__name__}
-            self._answers += 1
             if answer != number or padding != _padding(number):
-                self._wrong.append(f"{node} called {op.key} with {number} and got the reply {answer}")
+                note_wrong(context, f"{node} called {op.key} with {number} and got the reply {answer}")
             return "ok", {"asked": number, "answered": answer}
 
         async def monitor() -> Outcome:
-            return "ok", self._monitor(context, place, target, target.actor)
+            return "ok", self._monitor(context, place, actor)
 
         async def leave() -> Outcome:
-            self._died(context, _label(place, place.actor))
+            _died(context, _label(context, place.actor))
             place.node.exit(place.actor, "as planned")
-            place.actor = self._spawn(context, place.name, place.node)
+            place.actor = _spawn(context, place.node)
+            self._announce(context, place)
             return "ok", None
 
         action = {"send": send, "ask": ask, "monitor": monitor, "exit": leave}[op.f]
         return await context.operation(process, f"do-{op.f}", op.key, op.value, action)
 
-    # -- lives ---------------------------------------------------------------------------------------------
-
-    def happened(self, context: RunContext, event: SimEvent) -> None:
-        if event.kind == "ready":
-            self._take_place(context, event.node)
-        elif event.kind in ("killed", "crashed", "failed", "refused", "stopped"):
-            place = self._places.get(event.node)
-            if place is not None:
-                self._died(context, _label(place, place.actor))
-                self._died(context, place.label)
-                for other in self._places.values():  # its last messages may not have reached a link
-                    context.note(_label(other, other.actor), "gap", None, {"from": place.label})
-
-    def _died(self, context: RunContext, label: str) -> None:
-        """Record a death. Messages on their way to the process are lost, and so are those sent before its death is known."""
-        context.note("witness", "died", None, {"target": label})
-        for place in self._places.values():
-            context.note(label, "gap", None, {"from": place.label})
-
-    def _take_place(self, context: RunContext, name: str) -> None:
-        node = context.sim.node(name)
-        known = self._places.get(name)
-        if known is not None and known.node is node:
-            return
-        place = self._places[name] = _Place(name, node, self._spawn(context, name, node))
-
-        async def begin(self: Process) -> None:
-            place.echo = (await node.start(Echo, node.runtime.clock)).pid
-
-        node.spawn(begin)
-
-        def changed(event: object) -> None:
-            if isinstance(event, NodeLost):
-                context.note(f"link/{name}", "gap", None, {"between": [name, context.sim.short(event.node)]})
-
-        node.on_nodes(changed)
-
-    def _spawn(self, context: RunContext, name: str, node: Node) -> Pid:
-        async def actor(process: Process) -> None:
-            label = f"{name}#{process.pid.creation}:{process.pid.serial}"
-            while True:
-                sender, number, padding = await process.receive()
-                if padding != _padding(number):
-                    self._wrong.append(f"message {number} from {sender} to {label} has arrived damaged")
-                context.note(label, "received", None, {"from": sender, "n": number})
-
-        return node.spawn(actor)
-
-    # -- the end -------------------------------------------------------------------------------------------
-
-    async def settle(self, context: RunContext) -> None:
-        sim = context.sim
-        ready = [name for name in sim.names if sim.ready(name)]
-
-        def reach(name: str, other: str) -> Callable[[], Awaitable[None]]:
-            async def reached() -> None:
-                if not {name, other} <= {*sim.keepers}:  # they are linked only when they need it
-                    await sim.start(name, sim.node(name).connect(sim.full(other)))
-                if sim.full(other) not in sim.node(name).nodes():
-                    raise NodeDown(f"{name} has no link to {other}")
-
-            return reached
-
-        await asyncio.gather(
-            *(
-                probe(context, name, f"{name} to {other}", LIVE_S, reach(name, other))
-                for name in ready
-                for other in ready
-                if name != other
-            )
-        )
-        for name, other in itertools.pairwise([*ready, *ready[:1]]):
-            await sim.start(name, self._last_monitor(context, self._places[name], self._places[other]))
-        await sim.run_for(QUIET_S)
-        self._quiet_s = context.now
-
-    async def _last_monitor(self, context: RunContext, place: _Place, target: _Place) -> None:
-        """Monitor a process and end it. So some DOWNs are due, even if all nodes with earlier monitors have died."""
-        pid = self._spawn(context, target.name, target.node)
-        self._monitor(context, place, target, pid)
-        context.note("witness", "died", None, {"target": _label(target, pid)})
-        place.node.exit(pid, "as planned")
-
-    def _monitor(self, context: RunContext, place: _Place, target: _Place, pid: Pid) -> str:
+    def _monitor(self, context: RunContext, place: _Place, pid: Pid) -> str:
         ref = f"{place.label}/{next(place.refs)}"
 
         def hear(down: Down) -> None:
             context.note(place.label, "down", None, {"ref": ref, "reason": str(down.reason)})
 
         place.node.watch(pid, hear)
-        context.note(place.label, "monitor", None, {"ref": ref, "target": _label(target, pid)})
+        context.note(place.label, "monitor", None, {"ref": ref, "target": _label(context, pid)})
         return ref
+
+    # -- lives ---------------------------------------------------------------------------------------------
+
+    def enter(self, context: RunContext, node: str) -> None:
+        here = context.node(node)
+        place = self._places[node] = _Place(node, here, _spawn(context, here))
+        self._announce(context, place)
+
+        async def begin(process: Process) -> None:
+            place.echo = (await here.start(Echo, here.runtime.clock)).pid
+            self._announce(context, place)
+
+        here.spawn(begin)
+
+        def changed(event: object) -> None:
+            if isinstance(event, NodeLost):
+                context.note(f"link/{node}", "gap", None, {"between": [node, context.short(event.node)]})
+
+        here.on_nodes(changed)
+
+    def _announce(self, context: RunContext, place: _Place) -> None:
+        echo = place.echo.serial if place.echo else 0
+        context.tell(self._announced, place.name, place.node.creation, place.actor.serial, echo)
+
+    def _announced(self, context: RunContext, node: str, creation: int, actor: int, echo: int) -> None:
+        self._serials[node] = creation, actor, echo
+
+    def _serials_of(self, context: RunContext, node: str) -> tuple[int, int, int]:
+        return self._serials[node]
+
+    def happened(self, context: RunContext, event: SimEvent) -> None:
+        if (
+            event.kind in ("killed", "crashed", "failed", "refused", "stopped")
+            and event.node in self._serials
+        ):
+            creation, actor, _ = self._serials[event.node]
+            for serial in (actor, 0):
+                _died(context, f"{event.node}#{creation}:{serial}", event.at_s)
+
+    # -- the end -------------------------------------------------------------------------------------------
+
+    async def settle(self, context: RunContext) -> None:
+        ready = [name for name in context.nodes if context.ready(name)]
+        await on_all(context, self._probe, ready)
+        for name, other in itertools.pairwise([*ready, *ready[:1]]):
+            await context.on(name, self._end_last, other, *await context.on(other, self._spawn_last))
+        await context.sleep(QUIET_S)
+        history = context.history
+        dead = {op.value["target"] for op in history.notes("died")}
+        for sender, receiver in dict.fromkeys((op.process, op.value["to"]) for op in history.notes("sent")):
+            if sender in dead or receiver in dead:  # its last messages may be lost
+                context.note(receiver, "gap", None, {"from": sender})
+        context.note("witness", "quiet")
+
+    async def _probe(self, context: RunContext, node: str, ready: Sequence[str]) -> None:
+        here = context.node(node)
+
+        async def reach(other: str) -> None:
+            if not {node, other} <= {*context.keepers}:  # they are linked only when they need it
+                await here.connect(context.full(other))
+            if context.full(other) not in here.nodes():
+                raise NodeDown(f"{node} has no link to {other}")
+
+        others = [other for other in ready if other != node]
+        await asyncio.gather(
+            *(probe(context, node, f"{node} to {other}", LIVE_S, partial(reach, other)) for other in others)
+        )
+
+    async def _spawn_last(self, context: RunContext, node: str) -> tuple[int, int]:
+        pid = _spawn(context, context.node(node))
+        return pid.creation, pid.serial
+
+    async def _end_last(self, context: RunContext, node: str, other: str, creation: int, serial: int) -> None:
+        """Monitor a process and end it. So some DOWNs are due, even if all nodes with earlier monitors have died."""
+        place, pid = self._places[node], Pid(context.full(other), creation, serial)
+        self._monitor(context, place, pid)
+        _died(context, _label(context, pid))
+        place.node.exit(pid, "as planned")
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         history = context.history
+        answers = sum(pair.outcome == "ok" for pair in history.pairs("do-ask"))
+        wrong = [op.value for op in history.notes("wrong")]
         verdicts = [
             check_order(history, complete=True, slack_s=SLACK_S),
-            judge("answers", self._wrong, self._answers, f"{self._answers:,} replies, each to its own call"),
-            check_downs(history, settle_s=QUIET_S, until_s=self._quiet_s),
-            check_liveness(history, limit_s=LIVE_S, until_s=self._quiet_s),
+            judge("answers", wrong, answers, f"{answers:,} replies, each to its own call"),
+            check_downs(history, settle_s=QUIET_S),
+            check_liveness(history, limit_s=LIVE_S),
             no_surprises(context, len(history)),
         ]
         return verdicts, []
 
 
-def _label(place: _Place, pid: Pid) -> str:
-    return f"{place.name}#{pid.creation}:{pid.serial}"
+def _spawn(context: RunContext, node: Node) -> Pid:
+    async def actor(process: Process) -> None:
+        label = _label(context, process.pid)
+        while True:
+            sender, number, padding = await process.receive()
+            if padding != _padding(number):
+                note_wrong(context, f"message {number} from {sender} to {label} has arrived damaged")
+            context.note(label, "received", None, {"from": sender, "n": number})
+
+    return node.spawn(actor)
+
+
+def _label(context: RunContext, pid: Pid) -> str:
+    return f"{context.short(pid.node)}#{pid.creation}:{pid.serial}"
+
+
+def _died(context: RunContext, label: str, at_s: float | None = None) -> None:
+    context.note("witness", "died", None, {"target": label}, at_s=at_s)

@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import ClassVar
 
-from quorate.core import Ref, sleep
+from quorate.core import Ref
 from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Name, SingletonError
 
-from .base import Outcome, PlannedOp, RunContext
+from .base import PlannedOp
+from .context import Outcome, RunContext
 from .entities import KEYS
 from .jobs import JobLedger, JobsWorkload
 from .singletons import Ledger
@@ -41,14 +42,14 @@ class PartitionedWorkload(JobsWorkload):
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         if op.f != "pause":
             return await super().act(context, node, process, op)
-        singletons = context.sim.node(node).singletons
+        singletons = context.node(node).singletons
 
         async def pause() -> Outcome:
             try:
                 await singletons.pause(op.key)
             except SingletonError as error:  # the singleton does not exist yet
                 return "fail", {"error": type(error).__name__}
-            await sleep(context.sim.clock, PAUSE_S)
+            await context.sleep(PAUSE_S)
             await singletons.resume(op.key)
             return "ok", None
 
@@ -65,6 +66,6 @@ class PartitionedWorkload(JobsWorkload):
         status = node.singletons.status_of(key)
         return key if status is None else status.partition
 
-    async def settle(self, context: RunContext) -> None:
+    async def _probe(self, context: RunContext, node: str, keys: Sequence[str]) -> None:
         self._settling = True
-        await super().settle(context)
+        await super()._probe(context, node, keys)

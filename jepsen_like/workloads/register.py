@@ -1,17 +1,17 @@
-"""The register workload: clients read, write, and compare-and-set a few keys of the store.
+"""The register and store workloads: clients read, write, and compare-and-set a few keys of the store.
 
 What must hold: each key behaves as a linearizable register, and after the heal every node serves writes. This is the
 smallest test of consensus: no acknowledged write is lost, and no read is stale.
 """
 
-import asyncio
 import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from quorate.consensus import Compare, Put, Store
+from quorate.consensus import Compare, Put
 from quorate.jepsen_like.checkers import check_liveness
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.linear import check_linearizable
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
@@ -20,19 +20,19 @@ from quorate.jepsen_like.verdict import Verdict
 from .base import (
     CLIENTS_PER_NODE,
     LIVE_S,
-    Outcome,
     PlannedOp,
-    RunContext,
     Workload,
     no_surprises,
+    on_all,
     planned,
     probe,
 )
+from .context import Outcome, RunContext
 
 KEYS = 3
-NOTHING = (
-    -1
-)  # stands for an absent key: Jepsen's rules accept any read of null, since they know no unwritten register
+NOTHING = -1
+"""Stands for an absent key. Jepsen's rules accept any read of null, since they know no unwritten register."""
+EPOCH_S = 5.0  # for how long `StoreWorkload` uses the same keys
 VALUES = 5  # few, so that some compare-and-sets succeed
 
 
@@ -41,9 +41,6 @@ class RegisterWorkload(Workload):
 
     name = "register"
     doc = "reads, writes and compare-and-sets of keys in the store"
-
-    def __init__(self) -> None:
-        self._settled_s = 0.0
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         writes = itertools.count(VALUES)
@@ -63,7 +60,7 @@ class RegisterWorkload(Workload):
         )
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
-        store = context.sim.node(node).store
+        store = context.node(node).store
         key = f"w/{op.key}".encode()
 
         async def read() -> Outcome:
@@ -83,24 +80,43 @@ class RegisterWorkload(Workload):
         return await context.operation(process, op.f, op.key, op.value, action)
 
     async def settle(self, context: RunContext) -> None:
-        sim = context.sim
+        await on_all(context, self._probe)
 
-        def write(store: Store, key: str) -> Any:
-            return lambda: store.txn([], [Put(key.encode(), b"")], timeout_s=2.0)
-
-        ready = [name for name in sim.names if sim.ready(name)]
-        probes = [
-            probe(context, name, f"probe/{name}", LIVE_S, write(sim.node(name).store, f"p/{name}"))
-            for name in ready
-        ]
-        await asyncio.gather(*probes)
-        self._settled_s = context.now
+    async def _probe(self, context: RunContext, node: str) -> None:
+        store, put = context.node(node).store, Put(f"p/{node}".encode(), b"")
+        await probe(context, node, f"probe/{node}", LIVE_S, lambda: store.txn([], [put], timeout_s=2.0))
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         linear = check_linearizable(context.history, "cas-register", initial=NOTHING)
         verdicts = [
             linear.verdict,
-            check_liveness(context.history, limit_s=LIVE_S, until_s=self._settled_s),
+            check_liveness(context.history, limit_s=LIVE_S),
             no_surprises(context, len(context.history)),
         ]
         return verdicts, list(linear.windows)
+
+    def check_so_far(self, history: History) -> list[Verdict]:
+        return [check_linearizable(history, "cas-register", initial=NOTHING, max_steps=100_000).verdict]
+
+
+class StoreWorkload(RegisterWorkload):
+    """The register workload for long runs: clients move on to new keys, and all keys are read at the end.
+
+    So a lost write stays lost until it is seen, and no key collects more unknown outcomes than the checker can try.
+    """
+
+    name = "store"
+    doc = "as register, but with new keys every few seconds, which are all read at the end"
+
+    def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
+        ops = super().plan(stream, nodes, time_s, rate)
+        return tuple(replace(op, key=f"{op.key}.{op.at_s // EPOCH_S:.0f}") for op in ops)
+
+    async def settle(self, context: RunContext) -> None:
+        await super().settle(context)
+        ready = [name for name in context.nodes if context.ready(name)]
+        keys = sorted({str(op.key) for op in context.history if op.f in ("write", "cas")})
+        for key, node in zip(keys, itertools.cycle(ready)):
+            await context.on(
+                node, self._perform, context.new_process(), PlannedOp(0, 0, "read", key).as_json()
+            )

@@ -1,4 +1,4 @@
-"""The singletons workload: clients on all nodes call a few ledgers, and ledgers are moved.
+"""The singletons and handoff workloads: clients on all nodes call a few ledgers, and ledgers are moved.
 
 A ledger keeps a list of ids in a checkpoint. It reports each step of a call, and periodic work of a background task, to an
 external store that no fault can cut off.
@@ -11,18 +11,22 @@ time, or an owner that acts after its lease. After the heal every node reaches e
 import asyncio
 import itertools
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, ClassVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
-from quorate.core import Busy, CallCycle, CallError, NoProcess, NotCallable, Ref, sleep
-from quorate.jepsen_like.checkers import check_convergence, check_effects, check_fences, check_liveness
+from quorate.core import Busy, CallCycle, CallError, NoProcess, NotCallable, Ref
+from quorate.jepsen_like.checkers import check_effects, check_fences, check_liveness
+from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import Window
-from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Stream
-from quorate.jepsen_like.verdict import Verdict
+from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonError, SingletonStatus
 
-from .base import Outcome, PlannedOp, RunContext, Workload, no_surprises, planned, probe
+from .base import PlannedOp, View, Workload, check_views, no_surprises, note_views, on_all, planned, probe
+from .context import Outcome, RunContext
 
 KEYS = tuple(f"ledger/{number}" for number in range(4))
 STEPS = 8
@@ -31,6 +35,8 @@ CALL_S = 4.0
 READ_S = 2.0
 READY_S = 30.0  # after the heal, until a ledger can be read
 STAND_STILL_S = 30.0
+PADDING = "x" * 300_000
+"""Makes a state too large for a single message between nodes."""
 
 
 class Ledger(Singleton[list[int]]):
@@ -40,6 +46,7 @@ class Ledger(Singleton[list[int]]):
 
     def __init__(self) -> None:
         self._ids: list[int] = []
+        self._overtaken = False
 
     def take_over(self, state: list[int] | None) -> None:
         self._ids = state or []
@@ -72,13 +79,22 @@ class Ledger(Singleton[list[int]]):
     async def _work(self) -> None:
         """Report an effect periodically, until the ownership ends."""
         while True:
-            await sleep(self.context.sim.clock, BACKGROUND_S)
+            await self.context.sleep(BACKGROUND_S)
             self._tell("background")
 
     def _tell(self, what: str) -> None:
-        owner = f"{self.context.sim.short(self.pid.node)}#{self.pid.creation}"
-        value = {"fence": self.fence, "owner": owner, "what": what}
-        self.context.note("world", "effect", str(self.name), value)
+        """Record an effect.
+
+        A real process can be paused in the middle of a step, and outlast its lease there. No library can prevent the effect
+        of that step, only the fence can. So the first effect after the end of the lease counts as refused. A second does not.
+        """
+        context, now_s = self.context, self.context.now
+        here = context.short(self.pid.node)
+        outcome: Completion = "ok"
+        if context.real and not self._overtaken and not context.node(here).store.session.valid():
+            self._overtaken, outcome = True, "fail"
+        value = {"fence": self.fence, "owner": f"{here}#{self.pid.creation}", "what": what}
+        context.note("world", "effect", str(self.name), value, type_=outcome, at_s=now_s)
 
 
 class SingletonsWorkload(Workload):
@@ -88,33 +104,30 @@ class SingletonsWorkload(Workload):
     doc = "calls and moves of singletons with checkpoints; their effects are counted"
     ledger: ClassVar[type[Ledger]] = Ledger
     keys: ClassVar[tuple[str, ...]] = KEYS
+    moves: ClassVar[float] = 0.03  # their share of the operations
 
     def __init__(self) -> None:
         kind = self.ledger
         own = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
         self._ledger: type[Ledger] = type(kind.__name__, (kind,), own)
         self.exports = (self._ledger,)
-        self._final: dict[str, list[int]] = {}
-        self._views: dict[str, dict[str, tuple[str, int]] | None] = {}
-        self._truth: dict[str, tuple[str, int]] = {}
-        self._settled_s = 0.0
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         ids = itertools.count(1)
 
         def draw(stream: Stream) -> tuple[str, str, Any]:
             key = self.keys[stream.below(len(self.keys))]
-            if stream.chance(0.03):
+            if stream.chance(self.moves):
                 return "move", key, stream.choice([*nodes, None])
             return "act", key, {"id": next(ids)}
 
         return planned(stream, nodes, time_s, rate, draw)
 
-    async def begin(self, context: RunContext) -> None:
+    def enter(self, context: RunContext, node: str) -> None:
         self._ledger.context = context
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
-        here = context.sim.node(node)
+        here = context.node(node)
         if op.f == "move":
             return await context.operation(
                 process, "move", op.key, op.value, lambda: self._move(context, here, op)
@@ -136,7 +149,7 @@ class SingletonsWorkload(Workload):
         return "ok", {**op.value, "count": count}
 
     async def _move(self, context: RunContext, node: Node, op: PlannedOp) -> Outcome:
-        target = None if op.value is None else context.sim.full(op.value)
+        target = None if op.value is None else context.full(op.value)
         try:
             await node.singletons.move(self.owned_as(node, op.key), target)
         except SingletonError as error:  # the singleton does not exist yet
@@ -159,58 +172,86 @@ class SingletonsWorkload(Workload):
 
     async def settle(self, context: RunContext) -> None:
         """Probe every ledger from every node. Then read the ledgers and compare the nodes' views."""
-        sim = context.sim
-        ready = [name for name in sim.names if sim.ready(name)]
         keys = sorted({str(op.key) for op in context.history if op.f == "act"})
-        await asyncio.gather(*(self._probe(context, name, key) for name in ready for key in keys))
+        reader, *_ = await on_all(context, self._probe, keys)
         for key in keys:
-            found = await self._read(context, ready[0], key)
-            if found is not None:
-                self._final[key] = found
+            await context.on(reader, self._read, key)
         until_s = context.now + STAND_STILL_S
         while True:
-            self._views = {name: self._view(context, name) for name in ready}
-            leader = sim.leader()
-            self._truth = (self._views.get(leader) or {}) if leader is not None else {}
-            if (
-                leader and all(view == self._truth for view in self._views.values())
-            ) or context.now > until_s:
+            views, leader = await on_all(context, self._view), context.leader()
+            truth = views.get(leader or "", {})
+            if (leader and all(view == truth for view in views.values())) or context.now > until_s:
                 break
-            await sim.run_for(0.5)
-        self._settled_s = context.now
+            await context.sleep(0.5)
+        note_views(context, views, truth)
 
-    async def _probe(self, context: RunContext, name: str, key: str) -> None:
-        node = context.sim.node(name)
+    async def _probe(self, context: RunContext, node: str, keys: Sequence[str]) -> None:
+        read = partial(self._ids, context.node(node))
+        await asyncio.gather(
+            *(probe(context, node, f"{key} from {node}", READY_S, partial(read, key)) for key in keys)
+        )
 
-        async def read() -> None:
-            ref = await self.find(node, key, READ_S)
-            await ref.within(READ_S).call(self._ledger.read)
-
-        await probe(context, name, f"{key} from {name}", READY_S, read)
-
-    async def _read(self, context: RunContext, name: str, key: str) -> list[int] | None:
-        node = context.sim.node(name)
+    async def _read(self, context: RunContext, node: str, key: str) -> None:
         for _ in range(10):
-            try:
-                ref = await self.find(node, key, READ_S)
-                return await context.sim.start(name, ref.within(READ_S).call(self._ledger.read))
-            except (NoQuorum, OutcomeUnknown, CallError):
-                continue
-            except (NodeDied, NodeIsDown):
-                return None
-        return None
+            with suppress(NoQuorum, OutcomeUnknown, CallError):
+                context.note("witness", "final", key, await self._ids(context.node(node), key))
+                return
 
-    def _view(self, context: RunContext, name: str) -> dict[str, tuple[str, int]]:
-        status = self.statuses(context.sim.node(name))
+    async def _ids(self, node: Node, key: str) -> list[int]:
+        ref = await self.find(node, key, READ_S)
+        return await ref.within(READ_S).call(self._ledger.read)
+
+    async def _view(self, context: RunContext, node: str) -> View:
+        status = self.statuses(context.node(node))
         return {str(one.name): (one.owner or "nobody", one.fence) for one in status}
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         history = context.history
         verdicts = [
-            check_effects(history, self._final),
+            check_effects(history, {str(op.key): op.value for op in history.notes("final")}),
             check_fences(history),
-            check_liveness(history, limit_s=READY_S, until_s=self._settled_s),
-            check_convergence(self._views, self._truth),
+            check_liveness(history, limit_s=READY_S),
+            check_views(history),
             no_surprises(context, len(history)),
         ]
         return verdicts, []
+
+    def check_so_far(self, history: History) -> list[Verdict]:
+        return [check_fences(history)]
+
+
+class LargeLedger(Ledger):
+    """A ledger whose state is large when it is handed over, so that it differs from its checkpoints."""
+
+    def take_over(self, state: Any) -> None:
+        if isinstance(state, dict):
+            value = {"whole": state["padding"] == PADDING, "moved": state["from"] != self.pid.node}
+            self.context.note("world", "handoff", str(self.name), value)
+            state = state["ids"]
+        super().take_over(state)
+
+    def hand_over(self) -> Any:
+        return {"ids": self._ids, "padding": PADDING, "from": self.pid.node}
+
+
+class HandoffWorkload(SingletonsWorkload):
+    """The singletons workload with many moves. A new owner continues with the state of the old one, which must be whole."""
+
+    name = "handoff"
+    doc = "as singletons, but they move all the time, with large states"
+    ledger: ClassVar[type[Ledger]] = LargeLedger
+    moves = 0.2
+
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        verdicts, windows = super().check(context)
+        arrivals = context.history.notes("handoff")
+        problems = [
+            f"{op.key}: its state arrived damaged (entry {op.index})"
+            for op in arrivals
+            if not op.value["whole"]
+        ]
+        moved = sum(op.value["moved"] for op in arrivals)
+        return [
+            *verdicts,
+            judge("handoffs", problems, moved, f"{moved:,} states arrived on another node"),
+        ], windows
