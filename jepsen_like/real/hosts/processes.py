@@ -1,0 +1,155 @@
+"""A program and its descendants, which the harness can kill, pause and resume together."""
+
+import asyncio
+import functools
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import threading
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+import psutil
+
+from quorate.jepsen_like.real.hosts.workspace import Workspace, find_processes, kill_processes
+from quorate.jepsen_like.real.networks.backend import HarnessError
+
+
+class ProcessGroup:
+    """A leader in a session of its own, and its descendants. When the leader exits, the others are killed."""
+
+    def __init__(self, leader: subprocess.Popen[bytes], marker: str, value: str) -> None:
+        self.pid = leader.pid
+        self._leader = leader
+        self._find = functools.partial(find_processes, marker, value, {leader.pid})
+        self._paused = False
+        self._exit: Future[int] = Future()
+        self._exit.set_running_or_notify_cancel()  # from now on, a cancelled waiter cannot cancel it
+        # A thread reaps the leader, because the workspace may kill it after the event loop has closed.
+        threading.Thread(target=self._reap, name=f"reaper of {self.pid}", daemon=True).start()
+
+    @classmethod
+    async def start(
+        cls,
+        workspace: Workspace,
+        argv: Sequence[str],
+        *,
+        env: Mapping[str, str],
+        log: Path,
+        pass_fds: Sequence[int] = (),
+        cwd: Path | str | None = None,
+    ) -> Self:
+        """Start `argv` with `env` added to this process's environment, and append its output to `log`.
+
+        On Linux with `setpriv`, the leader dies with the calling thread. Raises `HarnessError`.
+        """
+        prefix = await asyncio.to_thread(_die_with_parent)
+        value = secrets.token_hex(6)
+        environment = {**os.environ, **env, workspace.marker: value}
+        program = os.path.join(cwd or "", argv[0]) if os.sep in argv[0] else argv[0]
+        if shutil.which(program, path=environment.get("PATH")) is None:
+            raise HarnessError(f"Cannot start {argv[0]}: there is no such program.")
+        try:
+            with log.open("ab") as output:
+                leader = subprocess.Popen(  # noqa: ASYNC220 - returns at exec, as in asyncio's own subprocesses
+                    [*prefix, *argv],
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    env=environment,
+                    cwd=cwd,
+                    pass_fds=pass_fds,
+                    start_new_session=True,
+                )
+            workspace.record(leader.pid)
+        except OSError as error:
+            raise HarnessError(f"Cannot start {argv[0]}: {error}") from error
+        return cls(leader, workspace.marker, value)
+
+    @property
+    def running(self) -> bool:
+        """Whether the leader has not exited. A paused group is running."""
+        return self._leader.returncode is None
+
+    def pids(self) -> list[int]:
+        """Return the leader, then its descendants. This reads the system's whole table of processes."""
+        if not self.running:
+            return []
+        return [self.pid, *sorted(process.pid for process in self._find() if process.pid != self.pid)]
+
+    async def wait(self) -> int:
+        """Return the leader's exit code, or minus the signal that ended it, when the whole group is gone."""
+        return await asyncio.wrap_future(self._exit)
+
+    async def kill(self) -> None:
+        """Send SIGKILL to the group, and wait until it is gone."""
+        self._signal_group(signal.SIGKILL)
+        await self.wait()
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the leader only."""
+        if self.running:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGTERM)
+
+    def pause(self) -> None:
+        """Send SIGSTOP to the group. A descendant that made a process group of its own keeps running."""
+        self._paused = True
+        self._signal_group(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Send SIGCONT to the group."""
+        self._paused = False
+        self._signal_group(signal.SIGCONT)
+
+    def stopped(self) -> bool:
+        """Return whether the system reports the leader as stopped. That takes a moment after `pause`."""
+        if not self.running:
+            return False
+        try:
+            status = psutil.Process(self.pid).status()
+        except psutil.Error:
+            return False
+        # A traced process has the same state when it is paused and when it waits for its tracer.
+        return status == psutil.STATUS_STOPPED or (self._paused and status == psutil.STATUS_TRACING_STOP)
+
+    def _signal_group(self, number: signal.Signals) -> None:
+        if self.running:  # afterwards the id may be another process's
+            with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal zombies
+                os.killpg(self.pid, number)
+
+    def _reap(self) -> None:
+        code = self._leader.wait()
+        try:
+            kill_processes(self._find)
+        except Exception as error:  # noqa: BLE001 - the waiters raise it
+            self._exit.set_exception(error)
+        else:
+            self._exit.set_result(code)
+
+
+def failure_of(argv: Sequence[str]) -> str | None:
+    """Run a short command, and return why it failed. None if it succeeded. Blocks."""
+    try:
+        result = subprocess.run(
+            argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=30, check=False
+        )
+    except FileNotFoundError:
+        return f"{argv[0]} is not installed"
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    if result.returncode == 0:
+        return None
+    return result.stderr.strip().rpartition("\n")[2] or f"{argv[0]} exited with code {result.returncode}"
+
+
+@functools.cache
+def _die_with_parent() -> tuple[str, ...]:
+    """Return a prefix for commands. Python's own way, `preexec_fn`, can deadlock in a process with threads."""
+    prefix = (shutil.which("setpriv") or "setpriv", "--pdeathsig", "KILL", "--")
+    return () if failure_of([*prefix, "true"]) else prefix
