@@ -5,12 +5,14 @@ the same for a simulation and for real processes. It includes everything that th
 has its evidence.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from .history import History
 from .verdict import Outcome, Verdict
+
+SIMULATION = "simulation"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +57,11 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """One run. `nodes` are short names. `command` is the command line that repeats exactly this run, or ""."""
+    """One run. `nodes` are short names, and `logs` has the text that each of them logged.
+
+    `where` says in a few words what ran the nodes: "simulation", or "real processes, netns". `command` is a command line,
+    or "". It repeats a simulated run exactly. Of any other run it repeats only the plan.
+    """
 
     workload: str
     seed: int | None
@@ -69,6 +75,8 @@ class RunRecord:
     trace_hash: str = ""
     command: str = ""
     figures: dict[str, Any] = field(default_factory=dict)
+    logs: Mapping[str, str] = field(default_factory=dict)
+    where: str = SIMULATION
 
     @property
     def outcome(self) -> Outcome:
