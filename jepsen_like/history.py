@@ -226,6 +226,17 @@ class History:
         return "".join(line + "\n" for line in self.lines())
 
     @classmethod
+    def merged(cls, entries: Iterable[Op]) -> "History":
+        """Return the history of entries from several recorders with one clock, in the order of their times.
+
+        Entries with the same time keep their order. Raises `HistoryError`.
+        """
+        history = cls()
+        for index, op in enumerate(sorted(entries, key=lambda op: op.time_ns)):
+            history._admit(Op(index, op.time_ns, op.process, op.type, op.f, op.key, op.value))
+        return history
+
+    @classmethod
     def parse(cls, lines: Iterable[str]) -> "History":
         """Parse the lines of a history. Empty lines are skipped. Raises `HistoryError`."""
         history = cls()

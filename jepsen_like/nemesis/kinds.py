@@ -2,11 +2,11 @@
 
     select("all,-rot") -> the names of all kinds except those of the group `rot`
 
-`KINDS` is the only list of them. Random plans, `describe` and `quorate jepsen faults` use it. `nemesis.py` has an
-injector for each kind, and a test runs them all.
+`ALL_KINDS` is the only list of them. Random plans, `describe` and `quorate jepsen faults` use it. `nemesis.py` has an
+injector for each of the simulation's `KINDS`, and a test runs them all.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -464,47 +464,102 @@ _OTHERS = (
     ),
 )
 
+
+def _damage(name: str, what: str) -> Kind:
+    doc = f"a minority of the nodes is killed, and {what} on each; the others repair them"
+    says = f"{{nodes}} killed, and {what}"
+    return Kind(
+        f"rot-{name}",
+        "rot",
+        doc,
+        says,
+        "minority",
+        0.2,
+        0.6,
+        3,
+        (0.0, 1.0),
+        "which file and where, from 0 to 1",
+    )
+
+
+_REAL = (
+    Kind(
+        "link-loss",
+        "link",
+        "the links of a node lose packets",
+        "the links of {nodes} lose {amount:.0%} of the packets",
+        amounts=(0.05, 0.5),
+        amount_is="the share of the packets",
+        min_nodes=2,
+    ),
+    Kind(
+        "restart-drain",
+        "restart",
+        "a node gets SIGTERM, hands over, and is restarted later",
+        "{nodes} drained",
+    ),
+    Kind(
+        "restart-rolling",
+        "restart",
+        "all nodes are drained and restarted, one after the other",
+        "drained and restarted one by one: {nodes}",
+        "order",
+    ),
+    _damage("flip", "a bit of a file is flipped"),
+    _damage("cut", "a file is cut short"),
+    _damage("lose", "a file is lost"),
+    _damage("tail", "garbage is appended to the log"),
+)
+
 KINDS: dict[str, Kind] = {
     kind.name: kind for kind in (*_PARTITIONS, *_LINKS, *_PROCESSES, *_CLOCKS, *_DISKS, *_OTHERS)
 }
-"""All kinds by name, in display order."""
+"""The kinds of the simulation by name, in display order."""
 
 GROUPS: tuple[str, ...] = tuple(dict.fromkeys(kind.group for kind in KINDS.values()))
 """The groups, in display order. No kind has the name of a group."""
 
 
+ALL_KINDS: dict[str, Kind] = {
+    kind.name: kind
+    for group in (*GROUPS, "restart")
+    for kind in (*KINDS.values(), *_REAL)
+    if kind.group == group
+}
+"""The same, with those that only real runs have."""
+
+
 def kind_of(name: str) -> Kind:
     """Return the kind with this name. Raises `PlanError`."""
-    kind = KINDS.get(name)
+    kind = ALL_KINDS.get(name)
     if kind is None:
-        raise PlanError(f"there is no kind of fault {name!r}, only {', '.join(KINDS)}")
+        raise PlanError(f"there is no kind of fault {name!r}, only {', '.join(ALL_KINDS)}")
     return kind
 
 
-def select(words: str | Iterable[str]) -> tuple[str, ...]:
+def select(words: str | Iterable[str], among: Mapping[str, Kind] = KINDS) -> tuple[str, ...]:
     """Return the kinds that `words` select: `all`, groups or kinds. A word with a leading `-` removes its kinds.
 
     A string is split at its commas. Words apply from left to right. If the first one removes kinds, it removes them
     from all. Raises `PlanError` for an unknown word, or if nothing is left.
     """
     parts = [word.strip() for word in (words.split(",") if isinstance(words, str) else words)]
-    chosen: set[str] = set(_named("all")) if parts and parts[0].startswith("-") else set()
+    chosen: set[str] = set(among) if parts and parts[0].startswith("-") else set()
     for part in parts:
-        named = _named(part.removeprefix("-"))
+        named = _named(part.removeprefix("-"), among)
         chosen = chosen.difference(named) if part.startswith("-") else chosen.union(named)
     if not chosen:
         raise PlanError(f"{','.join(parts)!r} selects no kind of fault")
-    return tuple(name for name in KINDS if name in chosen)
+    return tuple(name for name in among if name in chosen)
 
 
-def _named(word: str) -> Sequence[str]:
-    if word == "all":
-        return list(KINDS)
-    if word in GROUPS:
-        return [kind.name for kind in KINDS.values() if kind.group == word]
-    if word in KINDS:
-        return [word]
+def _named(word: str, among: Mapping[str, Kind]) -> Sequence[str]:
+    if named := [kind.name for kind in among.values() if word in ("all", kind.group, kind.name)]:
+        return named
+    if any(word in (kind.group, kind.name) for kind in ALL_KINDS.values()):
+        raise PlanError(f"the simulation has no fault {word!r}: use `quorate jepsen run`")
+    groups = dict.fromkeys(kind.group for kind in among.values())
     raise PlanError(
-        f"{word!r} is neither a kind nor a group of faults: use all, {', '.join(GROUPS)}, or one of "
-        f"{', '.join(KINDS)}"
+        f"{word!r} is neither a kind nor a group of faults: use all, {', '.join(groups)}, or one of "
+        f"{', '.join(among)}"
     )

@@ -43,7 +43,7 @@ from .injectors.processes import (
     StopWhileSyncing,
 )
 from .injectors.voters import DemotedVoter, RemovedVoter, ReplacedVoter
-from .kinds import KINDS
+from .kinds import KINDS, select
 
 PATIENCE_S = 10.0
 HEAL_S = 60.0
@@ -89,6 +89,8 @@ class Nemesis:
         heal_s: float = HEAL_S,
     ) -> None:
         self.plan = tuple(plan)
+        for fault in self.plan:
+            select([fault.kind])  # rejects the kinds of real runs
         self.skipped: list[Skipped] = []
         self._sim = sim
         self._history = history

@@ -128,16 +128,17 @@ def _fill(
             kind = KINDS[rng.choice(rest)]
         longest_s = min(kind.longest * swarm.stretch * timing.session_ttl_s, end_s - at_s)
         shortest_s = min(max(SHORTEST_S, kind.shortest * timing.session_ttl_s), longest_s)
-        fault = _draw(rng, kind, nodes, timing, at_s, _skewed(rng, shortest_s, longest_s))
+        fault = draw_fault(rng, kind, nodes, timing, at_s, _skewed(rng, shortest_s, longest_s))
         faults.append(fault)
         under_way.append(fault.until_s)
         at_s += min(_skewed(rng, 0.1 * swarm.gap_s, 3.0 * swarm.gap_s), (end_s - begin_s) / LEAST_FAULTS)
     return tuple(faults)
 
 
-def _draw(
+def draw_fault(
     rng: Stream, kind: Kind, nodes: tuple[str, ...], timing: Timing, at_s: float, for_s: float
 ) -> Fault:
+    """Return a fault of a kind, with random nodes and amounts."""
     amount = every_s = 0.0
     if kind.name == "clock-rate":
         half = timing.drift / 2.0

@@ -269,20 +269,21 @@ def _run(spec: RunSpec, trace: bool) -> RunRecord:
     except ConfigError:  # the spec cannot be run
         raise
     except Exception as error:  # noqa: BLE001 -- any error means that the run did not finish
-        this.verdicts.append(judge("run", [_told(error)], 1, "the run did not finish"))
+        this.verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
     return _judged(this, spec)
 
 
-def _told(error: BaseException) -> str:
+def told(error: BaseException) -> str:
+    """Describe the error that ended a run, in one line."""
     cause = error.__cause__
-    told = f"{type(error).__name__}: {error}"
+    text = f"{type(error).__name__}: {error}"
     if isinstance(error, SimulationError | StillDown | TimeoutError):  # their messages say where
         return (
-            told if cause is None or isinstance(error, Hang) else f"{told} ({type(cause).__name__}: {cause})"
+            text if cause is None or isinstance(error, Hang) else f"{text} ({type(cause).__name__}: {cause})"
         )
     frames = reversed(traceback.extract_tb(error.__traceback__)[-SHOWN_FRAMES:])
     where = " < ".join(f"{one.name} ({one.filename.rpartition('/')[2]}:{one.lineno})" for one in frames)
-    return f"{told} in {where}"
+    return f"{text} in {where}"
 
 
 async def _main(this: _Run, trace: bool) -> None:

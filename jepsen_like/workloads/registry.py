@@ -86,6 +86,7 @@ class RegistryWorkload(Workload):
         self._leases: dict[
             str, tuple[str, float]
         ] = {}  # by node: the holder, and until when its session lasts
+        self._over: set[str] = set()  # holders whose sessions may be over
         self._held: dict[tuple[str, int, str], float] = {}  # by key, fence and owner: when last seen
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
@@ -232,7 +233,8 @@ class RegistryWorkload(Workload):
         context.tell(self._leased, seat.name, seat.holder, context.now)
 
     def _leased(self, context: RunContext, node: str, holder: str, until_s: float) -> None:
-        self._leases[node] = holder, until_s
+        if holder not in self._over:  # a node that is closing still reports
+            self._leases[node] = holder, until_s
 
     def _expired(self, context: RunContext, node: str, at_s: float) -> None:
         """Record that the session may be over, and with it all names registered under it.
@@ -241,6 +243,7 @@ class RegistryWorkload(Workload):
         """
         if node in self._leases:
             holder, until_s = self._leases.pop(node)
+            self._over.add(holder)
             since_s = min(at_s, until_s) if context.real else at_s
             context.invoke(f"session/{holder}", "expire", None, {"holder": holder}, at_s=since_s)
 

@@ -1,4 +1,4 @@
-"""The commands `quorate jepsen ...`, which simulate clusters and check histories.
+"""The commands `quorate jepsen ...`, which run clusters under faults and check histories.
 
 The exit codes are verdicts, as those of Jepsen:
 
@@ -78,7 +78,7 @@ jepsen_app = typer.Typer(name="jepsen", cls=_Group)
 
 @jepsen_app.callback(invoke_without_command=True)
 def jepsen(context: typer.Context) -> None:
-    """Simulate clusters under faults, and check histories.
+    """Run simulated or real clusters under faults, and check histories.
 
     Exit codes: 0 valid, 1 invalid, 2 unknown, 254 no verdict (wrong usage or file), 130 Ctrl-C.
     """
@@ -219,6 +219,81 @@ def sim(
     raise typer.Exit(simulate_all(options))
 
 
+@jepsen_app.command()
+def run(
+    workload: Annotated[
+        str, typer.Option(help="What the clients do: a name from `workloads`, or your own module:Class.")
+    ] = "registry",
+    nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, metavar="N")] = 5,
+    time_s: Annotated[
+        float,
+        typer.Option(
+            "--time",
+            help="For how long faults begin. Each selected group gets at least one.",
+            metavar="SECONDS",
+        ),
+    ] = 60.0,
+    faults: Annotated[
+        str,
+        typer.Option(
+            help="Kinds or groups from `faults`, separated by commas; -KIND excludes one. Or all that are available, or none.",
+            metavar="KINDS",
+        ),
+    ] = "all",
+    network: Annotated[
+        str,
+        typer.Option(
+            help="proxy needs no privileges, netns is Linux's own. auto prefers netns.", metavar="NAME"
+        ),
+    ] = "auto",
+    seed: Annotated[int, typer.Option(help="Decides the plans of faults and operations.", metavar="N")] = 1,
+    rate: Annotated[
+        float, typer.Option(help="Operations per second, by all clients together.", metavar="N")
+    ] = 20.0,
+    preset: Annotated[str, typer.Option(help="How fast failures are detected: local, lan or wan.")] = "lan",
+    spares: Annotated[
+        int, typer.Option(help="How many nodes keep the log, but have no vote at first.", min=0, metavar="N")
+    ] = 0,
+    node_command: Annotated[
+        str,
+        typer.Option(
+            help="Your program, to run as each node. Placeholders: {node} {name} {host} {listen_host} {port} {port2} "
+            "{port3} {data_dir} {cluster}.",
+            metavar="COMMAND",
+            show_default=False,
+        ),
+    ] = "",
+    ready: Annotated[
+        str,
+        typer.Option(
+            help="When that program is ready: an http:// or tcp:// URL, or a command. Default: it listens on {port}.",
+            metavar="PROBE",
+            show_default=False,
+        ),
+    ] = "",
+    report: Annotated[
+        Path | None,
+        typer.Option(
+            help="Write index.html, results.json, history.jsonl and the nodes' logs.", metavar="DIR"
+        ),
+    ] = None,
+    junit: Annotated[Path | None, typer.Option(help="Write the result as JUnit XML.", metavar="FILE")] = None,
+    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+) -> None:
+    """Run a workload on real processes of this computer under faults, and check what its clients saw.
+
+    Exit codes: 0 valid, 1 invalid, 2 unknown, 254 the run could not begin, 130 Ctrl-C.
+    """
+    from quorate.jepsen_like.real.spec import RealSpec
+
+    from .imports import load_all
+    from .run.command import run_real
+
+    load_all("--workload", [workload] if ":" in workload else [])
+    spec = RealSpec(workload, nodes, seed, faults, time_s, network, rate, preset, spares, node_command, ready)
+    raise typer.Exit(run_real(spec, report, junit, as_json=json))
+
+
 def _was_given(context: typer.Context, name: str) -> bool:
     source = context.get_parameter_source(name)
     return source is not None and source.name != "DEFAULT"
@@ -228,15 +303,23 @@ def _was_given(context: typer.Context, name: str) -> bool:
 def list_faults(
     json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
 ) -> None:
-    """List the kinds of faults for `sim --faults`, by group."""
-    from quorate.jepsen_like.nemesis import KINDS
+    """List the kinds of faults for `--faults`, by group, and whether `sim` and `run` have them."""
+    from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, KINDS
+    from quorate.jepsen_like.real.faults import WAYS
 
     from .output import print_json, print_rows
 
+    found = [
+        (kind, [command for command, kinds in (("sim", KINDS), ("run", WAYS)) if name in kinds])
+        for name, kind in ALL_KINDS.items()
+    ]
     if json:
-        print_json([{"kind": kind.name, "group": kind.group, "doc": kind.doc} for kind in KINDS.values()])
+        print_json(
+            [{"kind": kind.name, "group": kind.group, "in": in_, "doc": kind.doc} for kind, in_ in found]
+        )
     else:
-        print_rows(("group", "kind", ""), [(kind.group, kind.name, kind.doc) for kind in KINDS.values()])
+        rows = [(kind.group, kind.name, "both" if len(in_) > 1 else in_[0], kind.doc) for kind, in_ in found]
+        print_rows(("group", "kind", "in", ""), rows)
 
 
 @jepsen_app.command("workloads")

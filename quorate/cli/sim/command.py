@@ -19,6 +19,7 @@ from quorate.cli.failures import INTERRUPTED, CommandFailed
 from quorate.cli.output import print_json
 from quorate.core import ConfigError, RealClock
 from quorate.core.runtime.real import read_file, write_file
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import describe
 from quorate.jepsen_like.report import document, index_page, junit, report_name
 from quorate.jepsen_like.report.text import count
@@ -176,7 +177,9 @@ class _Campaign:
         if result.outcome != "valid":
             self._failures += 1
             report = str(options.report / self.links[seed]) if options.report and seed in self.links else None
-            print_failure(self.people, result, report, brief=self._failures > FAILURES_SHOWN)
+            brief = self._failures > FAILURES_SHOWN
+            history = None if brief else History.parse(result.history.splitlines())
+            print_failure(self.people, result.summary, history, report, brief=brief)
         if options.hashes:
             self._tell_hashes()
 

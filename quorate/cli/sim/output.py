@@ -15,9 +15,9 @@ from quorate.cli.output import console
 from quorate.core import Clock
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.report import RunSummary
 from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import Tally
-from quorate.jepsen_like.runs.results import Result
 from quorate.jepsen_like.verdict import Verdict
 
 LINE_S = 10.0  # between two lines of progress, if there is no terminal
@@ -91,9 +91,10 @@ def people_console(*, json: bool, to_stderr: bool) -> Console:
     return Console(stderr=True, highlight=False, soft_wrap=True) if to_stderr else console()
 
 
-def print_failure(people: Console, result: Result, report: str | None, *, brief: bool) -> None:
+def print_failure(
+    people: Console, run: RunSummary, history: History | None, report: str | None, *, brief: bool
+) -> None:
     """Print why a run is not valid, the window of operations, and the command that replays it."""
-    run = result.summary
     head = Text(f"seed {run.seed}: ")
     head.append(run.outcome, style=COLOURS[run.outcome])
     if brief:
@@ -105,8 +106,7 @@ def print_failure(people: Console, result: Result, report: str | None, *, brief:
     for verdict in run.verdicts:
         if verdict.outcome == run.outcome:
             _print_verdict(people, verdict)
-    if result.history:
-        history = History.parse(result.history.splitlines())
+    if history:
         for window in run.windows[:WINDOWS_SHOWN]:
             _print_window(people, history, window)
     if run.command:

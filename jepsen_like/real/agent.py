@@ -1,0 +1,339 @@
+"""The agent: the process that the harness starts on each machine, as `python -m quorate.jepsen_like.real.agent SETUP`.
+
+It opens a `Node`, or starts the user's program as its child, and runs the workload's clients. So faults hit a node and its
+clients together. The harness sends it lines of JSON through a socket:
+
+    ["call", id, method, arguments]     run a method of the workload, or "agent.NAME"
+    ["answer", id, value]               the result of an "ask"
+
+The agent writes to the journal, with its node's name in front of each record:
+
+    "entry", time, process, type, f, key, value     an entry of the history
+    "tell", method, arguments                       call a method of the harness's workload
+    "ask", id, method, arguments                    the same, with an answer
+    "return", id, value / "raise", id, text         the end of a call
+    "event", time, kind, detail, damaged            the node is "ready", or has "failed", "refused" or "stopped"
+    "status", fields                                a `Status`, ten times a second
+    "acknowledged", key                             a background write has succeeded
+"""
+
+import asyncio
+import itertools
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+import traceback
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from typing import Any, TypeVar
+
+from quorate.consensus import DataDirError, Put, RaftStore, StoreError
+from quorate.core import ConfigError, QuorateError
+from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.workloads import find_workload
+from quorate.node import Node
+
+from .hosts.disks import allow_tracing
+from .journal import JournalWriter
+from .layout import Layout, RealContext, wall_offset_s
+from .probes import until_ready
+
+log = logging.getLogger("quorate.harness")
+
+T = TypeVar("T")
+
+STATUS_S = 0.1
+WRITE_S = 0.5  # between two background writes
+WRITES = b"jepsen/acknowledged/"
+DRAIN_S = 10.0
+SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
+LINE_LIMIT_BYTES = 1 << 28
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """What an agent is to do, as JSON values. `program` and `probe` have their placeholders filled in."""
+
+    node: str
+    boot: int
+    workload: str
+    journal: str
+    socket: int  # a descriptor
+    data_dir: str
+    listen_host: str
+    preset: str
+    path: Sequence[str]  # for imports
+    program: Sequence[str] = ()
+    probe: str = ""
+    writes: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The state of a node. `wall_s` is its wall clock minus the monotonic one. `serves`: it has a session."""
+
+    at_s: float = 0.0
+    wall_s: float = 0.0
+    serves: bool = False
+    leads: bool = False
+    term: int = 0
+    role: str = ""
+    commit_index: int = 0
+    applied_index: int = 0
+    voters: Sequence[str] = ()
+
+
+class AgentContext(RealContext):
+    """The context of the workload's object in one start of a node."""
+
+    def __init__(self, layout: Layout, setup: Setup) -> None:
+        super().__init__(layout)
+        self.stream = Stream(layout.seed, f"workload/{setup.node}/{setup.boot}")
+        self.here = setup.node
+        self.open_node: Node | None = None
+        self.asked: dict[int, asyncio.Future[Any]] = {}
+        self._ids = itertools.count(setup.boot << 32)  # an answer to an earlier start matches none
+        self._journal = JournalWriter(setup.journal)
+
+    def write(self, *record: Any) -> None:
+        self._journal.write(self.here, *record)
+
+    def node(self, name: str) -> Node:
+        if name != self.here or self.open_node is None:
+            raise self._lacks(f"node({name!r})")
+        return self.open_node
+
+    def on(self, name: str, method: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
+        if name != self.here:
+            raise self._lacks(f"on({name!r})")
+        return asyncio.create_task(method(self, name, *args))
+
+    def tell(self, method: Callable[..., object], *args: Any) -> None:
+        self.write("tell", method.__name__, args)
+
+    async def ask(self, method: Callable[..., T], *args: Any) -> T:
+        id_ = next(self._ids)
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self.asked[id_] = answer
+        self.write("ask", id_, method.__name__, args)
+        return await answer
+
+    @property
+    def history(self) -> History:
+        raise self._lacks("history")
+
+    def new_process(self) -> int:
+        raise self._lacks("new_process")
+
+    def record(self, op: Op) -> None:
+        self.write("entry", op.time_ns, op.process, op.type, op.f, op.key, op.value)
+
+
+class Agent:
+    """One start of a node."""
+
+    def __init__(self, layout: Layout, setup: Setup) -> None:
+        self._setup = setup
+        self._context = AgentContext(layout, setup)
+        self._workload = find_workload(setup.workload)()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._program: asyncio.subprocess.Process | None = None
+
+    async def run(self) -> int:
+        """Serve until SIGTERM, or until the node or the program fails. Returns the exit code."""
+        context, terminated = self._context, asyncio.Event()
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGTERM, terminated.set)
+        loop.set_exception_handler(self._unhandled)
+        reader, _writer = await asyncio.open_connection(
+            sock=socket.socket(fileno=self._setup.socket), limit=LINE_LIMIT_BYTES
+        )
+        self._start(self._obey(reader))
+        try:
+            await self._open()
+        except (QuorateError, OSError) as error:
+            self._event("refused", error)
+            return 1
+        self._workload.enter(context, context.here)
+        self._start(self._report())
+        if context.open_node is not None and self._setup.writes:
+            self._start(self._write(context.open_node))
+        self._event("ready")
+        failure = asyncio.create_task(self._failure())
+        await asyncio.wait([failure, asyncio.create_task(terminated.wait())], return_when="FIRST_COMPLETED")
+        if not failure.done() and context.open_node is not None:
+            with suppress(StoreError):
+                log.info("drained: %s", await context.open_node.drain(DRAIN_S))
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.sleep(0)
+        failed = failure.result() if failure.done() else None
+        self._event("stopped" if failed is None else "failed", failed)
+        failure.cancel()
+        await self._close()
+        return int(failed is not None)
+
+    async def _open(self) -> None:
+        setup, layout = self._setup, self._context.layout
+        if setup.program:
+            self._program = await asyncio.create_subprocess_exec(*setup.program)
+            await until_ready(setup.probe, self._program)
+        if self._workload.needs_node:
+            keeping: dict[str, Any] = {
+                "voters": layout.voters,
+                "data_dir": setup.data_dir,
+                "snapshot_after_bytes": SNAPSHOT_AFTER_BYTES,
+            }
+            node = self._context.open_node = Node(
+                layout.full(setup.node),
+                cookie=os.environ["QUORATE_COOKIE"],
+                cluster=layout.founders,
+                listen_host=setup.listen_host,
+                preset=setup.preset,
+                exports=self._workload.exports,
+                **({} if layout.as_clients else keeping),
+            )
+            await node.open()
+
+    async def _failure(self) -> Exception:
+        """Wait until the node has failed, or the program has exited."""
+
+        async def exit_of(program: asyncio.subprocess.Process) -> Exception:
+            return ChildProcessError(f"{self._setup.program[0]} exited with code {await program.wait()}")
+
+        node, program = self._context.open_node, self._program
+        ends = [*([node.failed()] if node else []), *([exit_of(program)] if program else [])]
+        tasks = [asyncio.create_task(end) for end in ends]
+        return await (next(asyncio.as_completed(tasks)) if tasks else asyncio.Future())
+
+    async def _close(self) -> None:
+        if self._context.open_node is not None:
+            await self._context.open_node.close()
+        if self._program is not None and self._program.returncode is None:
+            self._program.terminate()
+            await self._program.wait()
+
+    def _event(self, kind: str, error: Exception | None = None) -> None:
+        detail = "" if error is None else f"{type(error).__name__}: {error}"
+        log.log(logging.ERROR if error else logging.INFO, "%s %s", kind, detail)
+        self._context.write("event", self._context.now, kind, detail, isinstance(error, DataDirError))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _unhandled(self, loop: asyncio.AbstractEventLoop, details: dict[str, Any]) -> None:
+        loop.default_exception_handler(details)
+        error = details.get("exception") or RuntimeError(details["message"])
+        self._context.surprise(f"the event loop of {self._context.here}", error)
+
+    # -- calls of the harness ------------------------------------------------------------------------------
+
+    async def _obey(self, reader: asyncio.StreamReader) -> None:
+        with suppress(ConnectionError):
+            async for line in reader:
+                match json.loads(line):
+                    case ["call", id_, method, args]:
+                        self._start(self._call(id_, method, args))
+                    case ["answer", id_, value]:
+                        if (answer := self._context.asked.pop(id_, None)) and not answer.done():
+                            answer.set_result(value)
+        os.killpg(0, signal.SIGKILL)  # the harness is gone
+
+    async def _call(self, id_: int, method: str, args: list[Any]) -> None:
+        context = self._context
+        owner = self if method.startswith("agent.") else self._workload
+        try:
+            result = await getattr(owner, method.removeprefix("agent."))(context, context.here, *args)
+            context.write("return", id_, result)
+        except Exception as error:
+            log.exception("%s failed", method)
+            context.write("raise", id_, "".join(traceback.format_exception(error)[-3:]).strip())
+
+    async def change_voters(self, context: AgentContext, node: str, action: str, nodes: list[str]) -> Any:
+        """Return whether the change was made, and what the store said."""
+        store = context.node(node).store
+        assert isinstance(store, RaftStore)
+        try:
+            return True, await store.change_voters(action, [context.full(name) for name in nodes])
+        except (ConfigError, StoreError) as error:
+            return False, str(error)
+
+    async def read_writes(self, context: AgentContext, node: str) -> list[str] | None:
+        """Return the keys of all background writes, or None if the store does not answer."""
+        try:
+            found = await context.node(node).store.range(WRITES)
+        except StoreError:
+            return None
+        return [item.key.removeprefix(WRITES).decode() for item in found.items]
+
+    # -- in the background ---------------------------------------------------------------------------------
+
+    async def _report(self) -> None:
+        while True:
+            self._context.write("status", asdict(self._status()))
+            await asyncio.sleep(STATUS_S)
+
+    def _status(self) -> Status:
+        context = self._context
+        wall_s = wall_offset_s()
+        if context.open_node is None:
+            return Status(context.now, wall_s, serves=True)
+        store = context.open_node.store
+        found = store.status()
+        beside_leader = context.layout.as_clients and found.leader == context.layout.server(context.here)
+        return Status(
+            context.now,
+            wall_s,
+            serves=store.session.valid(),
+            leads=store.leads() or beside_leader,
+            term=found.term,
+            role=found.role,
+            commit_index=found.commit_index,
+            applied_index=found.applied_index,
+            voters=[context.short(name) for name in found.voters],
+        )
+
+    async def _write(self, node: Node) -> None:
+        """Write new keys, whatever the workload. So the disks are in use, and a lost write is always found."""
+        for number in itertools.count():
+            key = f"{self._setup.node}/{self._setup.boot}/{number}"
+            with suppress(StoreError):
+                await node.store.txn([], [Put(WRITES + key.encode(), bytes(100))])
+                self._context.write("acknowledged", key)
+            await asyncio.sleep(WRITE_S)
+
+
+class _Formatter(logging.Formatter):
+    """Shows the time of the history, which no fault of the wall clock affects."""
+
+    def __init__(self, origin_s: float) -> None:
+        super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
+        self._origin_s = origin_s
+
+    def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
+        return f"{time.monotonic() - self._origin_s:8.3f}"
+
+
+def main(text: str) -> int:
+    import uvloop
+
+    layout_fields, setup_fields = json.loads(text)
+    layout, setup = Layout(**layout_fields), Setup(**setup_fields)
+    sys.path[:] = setup.path
+    allow_tracing()
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter(layout.origin_s))
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    return uvloop.run(Agent(layout, setup).run())
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))

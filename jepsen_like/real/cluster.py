@@ -1,0 +1,305 @@
+"""A cluster of real processes on this computer, and the context that a workload has in the harness.
+
+    async with RealCluster(RealSpec("store", nodes=3)) as cluster:
+        await cluster.machines["n1"].kill()
+
+The cluster supervises its nodes. If one exits and no fault explains it, that is a finding, and the node is started again.
+Leaving the block removes all processes, directories and networks. If the harness dies instead, the next cluster does.
+"""
+
+import asyncio
+import os
+import secrets
+import shlex
+import sys
+import time
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
+from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+import quorate
+from quorate.core import ConfigError
+from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.record import LeaderRecord
+from quorate.jepsen_like.simulation import SimEvent
+from quorate.jepsen_like.workloads import Workload, find_workload
+
+from .agent import Setup
+from .hosts.clocks import FakeClock
+from .hosts.disks import SmallDisk
+from .hosts.workspace import Workspace, sweep
+from .journal import JournalReader
+from .layout import Layout, RealContext, filled
+from .machine import Machine, Surroundings
+from .networks import find_network
+from .networks.backend import PORTS, Backend, HarnessError
+from .spec import RealSpec
+
+T = TypeVar("T")
+
+READ_S = 0.005  # between two reads of the journal
+LOOK_S = 0.05
+START_S = 60.0  # for all nodes to serve
+RESTART_S = 0.5  # how long a node that exited by itself stays down
+LINES_SHOWN = 5  # of the log of a node that does not start
+
+
+class HarnessContext(RealContext):
+    """The context of the workload's object in the harness. It collects the entries of all processes."""
+
+    def __init__(self, layout: Layout, cluster: "RealCluster") -> None:
+        super().__init__(layout)
+        self.entries: list[Op] = []  # as they arrived
+        self._cluster = cluster
+        self._processes = 0
+
+    def ready(self, name: str) -> bool:
+        return self._cluster.machines[name].ready
+
+    def leader(self) -> str | None:
+        return self._cluster.leader()
+
+    def on(self, name: str, method: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> Awaitable[T]:
+        return self._cluster.machines[name].call(method.__name__, *args)
+
+    @property
+    def history(self) -> History:
+        if len(self._history) != len(self.entries):
+            self._history = History.merged(self.entries)
+        return self._history
+
+    def new_process(self) -> int:
+        self._processes += 1
+        return self._processes - 1
+
+    def record(self, op: Op) -> None:
+        self.entries.append(op)
+
+
+class RealCluster:
+    """The nodes of a spec. `kinds` are the faults to prepare for: some need a special disk or clock from the start.
+
+    `findings` describes failures of nodes that no fault explains, and `swept` what earlier runs had left behind.
+    Raises `ConfigError`. Entering raises `HarnessError` if the cluster does not start.
+    """
+
+    def __init__(self, spec: RealSpec, kinds: Collection[str] = ()) -> None:
+        self.spec = spec
+        self.workload = find_workload(spec.workload)()
+        self.network: Backend = find_network(spec.network)(spec.names)
+        self.writes = self.workload.needs_node
+        """Whether the agents write keys in the background."""
+        self.machines: dict[str, Machine] = {}
+        self.findings: list[str] = []
+        self.swept: list[str] = []
+        self.leaders: list[LeaderRecord] = []
+        self.acknowledged: list[str] = []  # the keys of the agents' background writes
+        self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Gets the exception if the harness's part of the workload, or the supervision, fails."""
+        self._kinds = kinds
+        self._held: set[str] = set(spec.names)  # nodes whose exits are somebody else's business
+        self._closing = False
+        self._terms: dict[str, int] = {}
+        self._stack = AsyncExitStack()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._build()
+            await asyncio.gather(*(machine.start() for machine in self.machines.values()))
+            await self._until_started()
+        except BaseException:
+            await self.__aexit__()
+            raise
+        self._held.clear()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self._held.update(self.spec.names)
+        self._closing = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._stack.aclose()
+        if self.failure.done():
+            self.failure.exception()  # the caller need not have asked
+
+    async def _build(self) -> None:
+        spec, network, stack = self.spec, self.network, self._stack
+        self.swept = await asyncio.to_thread(sweep)
+        self.workspace = stack.enter_context(Workspace())
+        self._journal = JournalReader(self.workspace.path / "journal")
+        stack.callback(self._journal.close)
+        stack.push_async_callback(network.close)
+        await network.open()
+        layout = Layout(
+            {name: [str(network.address(name, port)) for port in range(PORTS)] for name in spec.names},
+            time.monotonic(),
+            spec.seed,
+            spec.nodes - spec.spares,
+            as_clients=runs_a_program(spec),
+        )
+        self.context = HarnessContext(layout, self)
+        # The agents import the same library as the harness, wherever it was found.
+        path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
+        environment = {"QUORATE_COOKIE": secrets.token_hex(16), "PYTHONPATH": os.pathsep.join(path)}
+        around = Surroundings(self.context, self.workspace, network, environment, self._read, self._happened)
+        for name in spec.names:
+            machine = self.machines[name] = Machine(around, self._setup(name))
+            stack.push_async_callback(machine.close)
+            if any(kind.startswith("clock-") for kind in self._kinds):
+                machine.clock = FakeClock(machine.home / "clock")
+        if "disk-full" in self._kinds:  # one is enough, and the others stay on a real disk
+            machine = self.machines[spec.names[spec.seed % spec.nodes]]
+            machine.data_dir.parent.mkdir()
+            machine.small_disk = SmallDisk(self.workspace, machine.data_dir.parent)
+            await machine.small_disk.open(machine.wrapped)
+        self._start(self._keep_reading())
+
+    def _setup(self, name: str) -> Setup:
+        spec, layout, host = self.spec, self.context.layout, self.network.listen_host(name)
+        data_dir = str(self.workspace.path / name / "disk" / "data")
+        program = shlex.split(spec.node_command) or self.workload.command(self.context, name)
+        probe = spec.ready or f"tcp://{f'[{host}]' if ':' in host else host}:{{port}}"
+        return Setup(
+            node=name,
+            boot=0,
+            workload=spec.workload,
+            journal=str(self._journal.path),
+            socket=-1,
+            data_dir=data_dir,
+            listen_host=host,
+            preset=spec.preset,
+            path=list(sys.path),
+            writes=self.writes,
+            program=[filled(part, layout, name, host, data_dir) for part in program],
+            probe=filled(probe, layout, name, host, data_dir),
+        )
+
+    async def _until_started(self) -> None:
+        machines = list(self.machines.values())
+        await self.until(lambda: not self.not_serving() or any(one.end for one in machines), START_S)
+        if self.failure.done():
+            self.failure.result()
+        if late := [one for one in machines if one.end] or [
+            self.machines[name] for name in self.not_serving()
+        ]:
+            first = late[0]
+            why = first.end.detail if first.end else f"it did not serve within {START_S:g} s"
+            lines = "".join(f"\n  {line}" for line in first.log().splitlines()[-LINES_SHOWN:])
+            raise HarnessError(f"{first.name} did not start: {why}. The end of its log:{lines}")
+
+    # -- its state -----------------------------------------------------------------------------------------
+
+    def leader(self) -> str | None:
+        """Return the node that considers itself the store's leader, in the highest term, or None."""
+        claims = [
+            (one.status.term, name) for name, one in self.machines.items() if one.ready and one.status.leads
+        ]
+        return max(claims)[1] if claims else None
+
+    def serves(self, name: str) -> bool:
+        """Whether a node is ready and has a session."""
+        return self.machines[name].ready and self.machines[name].status.serves
+
+    def not_serving(self) -> list[str]:
+        return [name for name in self.machines if not self.serves(name)]
+
+    async def until(self, condition: Callable[[], object], limit_s: float) -> bool:
+        """Wait until the condition is true, for at most `limit_s` seconds. Returns whether it is."""
+        end_s = self.context.now + limit_s
+        while not condition():
+            if self.context.now >= end_s or self.failure.done():
+                return False
+            await asyncio.sleep(LOOK_S)
+        return True
+
+    @contextmanager
+    def holding(self, names: Collection[str]) -> Iterator[None]:
+        """Suspend the supervision of these nodes: their exits are expected, and the caller starts them again."""
+        self._held.update(names)
+        try:
+            yield
+        finally:
+            self._held.difference_update(names)
+
+    # -- the agents' records -------------------------------------------------------------------------------
+
+    async def _keep_reading(self) -> None:
+        while True:
+            self._read()
+            await asyncio.sleep(READ_S)
+
+    def _read(self) -> None:
+        if self._closing:
+            return
+        for name, *record in self._journal.read():
+            try:
+                self._receive(self.machines[name], record)
+            except Exception as error:  # noqa: BLE001 -- it may be the user's workload; the run ends with it
+                self._fail(error)
+
+    def _receive(self, machine: Machine, record: list[Any]) -> None:
+        match record:
+            case ["entry", *fields]:
+                self.context.record(Op(0, *fields))
+            case ["tell", method, args]:
+                getattr(self.workload, method)(self.context, *args)
+            case ["ask", id_, method, args]:
+                machine.send("answer", id_, getattr(self.workload, method)(self.context, *args))
+            case ["acknowledged", key]:
+                self.acknowledged.append(key)
+            case _:
+                machine.receive(record)
+                self._note_leader(machine, machine.status.at_s)
+
+    def _note_leader(self, machine: Machine, at_s: float) -> None:
+        term = machine.status.term if machine.ready and machine.status.leads else 0
+        if term != self._terms.get(machine.name, 0):
+            self._terms[machine.name] = term
+            self.leaders.append(LeaderRecord(round(at_s * 1e9), machine.name, term, term > 0))
+
+    def _happened(self, event: SimEvent) -> None:
+        if self._closing:
+            return
+        machine = self.machines[event.node]
+        self._note_leader(machine, event.at_s)
+        try:
+            self.workload.happened(self.context, event)
+        except Exception as error:  # noqa: BLE001 -- as in `_read`
+            self._fail(error)
+        if event.kind in ("failed", "refused", "stopped") and event.node not in self._held:
+            self.findings.append(
+                f"{event.node} {event.kind} at {event.at_s:.3f} s, and no fault explains it: {event.detail}"
+            )
+            self._start(self._supervise(machine))
+
+    async def _supervise(self, machine: Machine) -> None:
+        await machine.exited()
+        await asyncio.sleep(RESTART_S)
+        if machine.name not in self._held:
+            await machine.start()
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        def done(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._fail(error)
+
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(done)
+
+    def _fail(self, error: BaseException) -> None:
+        if not self.failure.done():
+            self.failure.set_exception(error)
+
+
+def runs_a_program(spec: RealSpec) -> bool:
+    """Whether the nodes of a spec are another program than the agent. Raises `ConfigError` if one is missing."""
+    workload = find_workload(spec.workload)
+    runs = bool(spec.node_command) or workload.command is not Workload.command
+    if not runs and not workload.needs_node:
+        raise ConfigError(f"the workload {spec.workload} opens no node, so it needs --node-command")
+    return runs

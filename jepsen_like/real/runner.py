@@ -1,0 +1,193 @@
+"""One run of a workload on real processes, from its spec to its verdicts.
+
+    record = await RealRun(RealSpec("singletons", time_s=60, faults="kill,partition")).run()
+
+The record has the same form as that of a simulated run. A run that did not finish is never valid: it is `invalid` if the
+nodes or the workload are to blame, and `unknown` if it was interrupted or the harness failed.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Literal
+
+from quorate.core import ConfigError
+from quorate.jepsen_like.checkers import check_evidence
+from quorate.jepsen_like.history import History, HistoryError
+from quorate.jepsen_like.record import RunRecord, Window
+from quorate.jepsen_like.runs.runner import AFTER_S, SERVED_MIN, told
+from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.jepsen_like.workloads import carry_out
+from quorate.presets import Preset, times_of
+
+from .cluster import RealCluster
+from .faults import choose, plan_faults
+from .nemesis import RealNemesis
+from .networks.backend import HarnessError
+from .spec import RealSpec
+
+OVERTIME_S = (
+    600.0  # for which operations are planned beyond the time of the spec, since faults may take longer
+)
+LATE_S = 60.0  # after the heal, until the clients must be done
+SETTLE_S = 300.0  # for the workload's last probes and reads
+CHECK_S = 5.0  # between two checks of the history so far
+READS = 10  # tries to read the background writes
+
+Phase = Literal["starting", "faults", "healing", "settling", "checking"]
+
+
+class RealRun:
+    """One run. Its attributes show the progress. Making it tries the computer's tools. Raises `ConfigError`, `PlanError`."""
+
+    def __init__(self, spec: RealSpec) -> None:
+        self.choice = choose(spec)
+        self.cluster = RealCluster(spec, self.choice.kinds)
+        self.spec = replace(spec, network=self.cluster.network.name)
+        self.nemesis = RealNemesis(self.cluster)
+        self.phase: Phase = "starting"
+        self.so_far: list[Verdict] = []
+        """Provisional verdicts on the history so far."""
+        self._verdicts: list[Verdict] = []
+
+    async def run(self, stop: asyncio.Event | None = None) -> RunRecord:
+        """Run and judge. Setting `stop` ends the run early. Raises `HarnessError` if the cluster does not start."""
+        async with self.cluster as cluster:
+            work = asyncio.create_task(self._work())
+            checking = asyncio.create_task(self._check_so_far())
+            stopping = asyncio.create_task((stop or asyncio.Event()).wait())
+            try:
+                ends: list[asyncio.Future[Any]] = [work, stopping, cluster.failure]
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                finished = self._finished(work)
+            finally:
+                for task in (work, checking, stopping):
+                    task.cancel()
+                await asyncio.gather(work, checking, stopping, return_exceptions=True)
+            self.phase = "checking"
+            logs = {name: machine.log() for name, machine in cluster.machines.items()}
+        return await asyncio.to_thread(self._judged, finished, logs)
+
+    async def _work(self) -> None:
+        spec, cluster, nemesis = self.spec, self.cluster, self.nemesis
+        context, workload = cluster.context, cluster.workload
+        operations = workload.plan(
+            Stream(spec.seed, "operations"), spec.names, spec.time_s + OVERTIME_S, spec.rate
+        )
+        await workload.begin(context)
+        context.started_s = context.now
+        self.phase = "faults"
+        async with asyncio.TaskGroup() as group:
+            clients = group.create_task(carry_out(context, workload, operations))
+            lanes = plan_faults(spec, self.choice, times_of(Preset(spec.preset)).timing)
+            await nemesis.run(lanes, spec.time_s, self.choice.required)
+            self.phase = "healing"
+            await nemesis.heal()
+            await asyncio.sleep(AFTER_S)
+            context.over = True
+            await _within(LATE_S, clients, "clients were not done")
+        self.phase = "settling"
+        await _within(SETTLE_S, workload.settle(context), "the workload's last probes were not done")
+        if cluster.writes:
+            self._verdicts.append(await self._check_writes())
+
+    async def _check_writes(self) -> Verdict:
+        """Valid if the store still has every background write that it has acknowledged."""
+        acknowledged = list(self.cluster.acknowledged)
+        for _ in range(READS):
+            keys = await self.cluster.machines[self.spec.names[0]].call("agent.read_writes")
+            if keys is not None:
+                lost = sorted({*acknowledged} - {*keys})
+                problems = [
+                    f"the write {key} (node/start/number) was acknowledged, and is lost" for key in lost
+                ]
+                summary = f"{len(acknowledged):,} background writes acknowledged, {len(lost):,} lost"
+                return judge("writes", problems, len(acknowledged), summary)
+        return judge("writes", [], 0, "", doubts=["the store did not answer the last read"])
+
+    async def _check_so_far(self) -> None:
+        cluster = self.cluster
+
+        def check(entries: list[Any]) -> list[Verdict]:
+            history = History.merged(entries)
+            errors = [op.value for op in history.notes("surprise")]
+            return [*cluster.workload.check_so_far(history), judge("errors", errors, len(history), "")]
+
+        pause_s = CHECK_S
+        while True:
+            await asyncio.sleep(pause_s)
+            began_s = cluster.context.now
+            with suppress(HistoryError):  # the final check reports it
+                self.so_far = await asyncio.to_thread(check, list(cluster.context.entries))
+            pause_s = max(CHECK_S, 20 * (cluster.context.now - began_s))  # the nodes need the processors
+
+    def _finished(self, work: "asyncio.Task[None]") -> bool:
+        """Whether the run has come to its end. If not, a verdict says why."""
+        failure = self.cluster.failure
+        error = failure.exception() if failure.done() else work.exception() if work.done() else None
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        if isinstance(error, ConfigError):  # the spec cannot be run
+            raise error
+        if isinstance(error, HarnessError):
+            self._verdicts.append(judge("run", [], 1, "the harness failed", doubts=[str(error)]))
+        elif error is not None:
+            self._verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
+        elif not work.done():
+            self._verdicts.append(
+                judge("run", [], 1, "the run did not finish", doubts=["it was interrupted"])
+            )
+        return error is None and work.done()
+
+    def _judged(self, finished: bool, logs: dict[str, str]) -> RunRecord:
+        spec, cluster, faults = self.spec, self.cluster, self.nemesis.records
+        history, verdicts = cluster.context.history, self._verdicts
+        windows: list[Window] = []
+        if finished:
+            found, windows = cluster.workload.check(cluster.context)
+            verdicts[:0] = found
+            if self.choice.kinds:
+                verdicts.append(check_evidence(history, faults, ok_in_faults_min=SERVED_MIN))
+        else:
+            verdicts += [
+                verdict for verdict in cluster.workload.check_so_far(history) if verdict.outcome == "invalid"
+            ]
+            if errors := cluster.context.surprises:
+                verdicts.append(judge("errors", errors, 1, "undocumented errors"))
+        if cluster.findings:
+            verdicts.append(judge("nodes", cluster.findings, 1, "events that no fault explains"))
+        injected = Counter(fault.kind for fault in faults)
+        figures = {
+            "starts": sum(machine.boots for machine in cluster.machines.values()),
+            "kinds": len(injected),
+            "kinds_without_a_turn": [kind for kind in self.choice.kinds if kind not in injected],
+        }
+        return RunRecord(
+            workload=spec.workload,
+            seed=spec.seed,
+            nodes=spec.names,
+            time_s=spec.time_s,
+            history=history,
+            verdicts=tuple(verdicts),
+            faults=faults,
+            leaders=tuple(sorted(cluster.leaders, key=lambda record: record.from_ns)),
+            windows=tuple(windows),
+            command=spec.command(),
+            figures=figures,
+            logs=logs,
+            where=f"real processes, {spec.network}",
+        )
+
+
+async def _within(limit_s: float, work: Awaitable[None], problem: str) -> None:
+    limit = asyncio.timeout(limit_s)
+    try:
+        async with limit:
+            await work
+    except TimeoutError:
+        if limit.expired():
+            raise TimeoutError(f"{problem} {limit_s:g} s after the heal") from None
+        raise

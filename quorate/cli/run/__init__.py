@@ -1,0 +1,1 @@
+"""The command `quorate jepsen run`."""

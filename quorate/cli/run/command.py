@@ -1,0 +1,91 @@
+"""Implements `quorate jepsen run`: runs one spec on real processes, shows its progress, and writes its files."""
+
+import asyncio
+import json
+import signal
+import sys
+from pathlib import Path
+
+from rich.console import Console
+from rich.live import Live
+
+from quorate.cli.failures import INTERRUPTED, CommandFailed
+from quorate.cli.output import print_json
+from quorate.cli.sim.command import VERDICT_CODES
+from quorate.cli.sim.output import LINE_S, people_console
+from quorate.core import RealClock, sleep
+from quorate.core.runtime.real import write_file
+from quorate.jepsen_like.real.runner import RealRun
+from quorate.jepsen_like.real.spec import RealSpec
+from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.report import document, junit, render, summarise
+
+from .view import Progress, print_result, print_start
+
+PICTURE_S = 0.25
+
+
+def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as_json: bool) -> int:
+    """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
+    people = people_console(json=as_json, to_stderr=False)
+    for path in filter(None, (report and report / "results.json", junit_file)):
+        _write(path, "")  # fails now, rather than after the run
+    record, interrupted = asyncio.run(_run(spec, people))
+    summary = summarise(record)
+    if report is not None:
+        _write(report / "history.jsonl", record.history.dump())
+        _write(report / "index.html", render(record))
+        _write(report / "results.json", json.dumps(document(summary), indent=1) + "\n")
+        for node, text in record.logs.items():
+            _write(report / f"{node}.log", text)
+    if junit_file is not None:
+        _write(junit_file, junit([summary]))
+    print_result(people, record, summary, None if report is None else str(report / "index.html"))
+    if as_json:
+        print_json(document(summary))
+    return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
+
+
+async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
+    """Return the record, and whether a signal has ended the run."""
+    run, stop = RealRun(spec), asyncio.Event()
+    print_start(people, run)
+    running = asyncio.create_task(run.run(stop))
+
+    def interrupt() -> None:
+        if run.phase == "starting" and not stop.is_set():  # there is nothing to report yet
+            running.cancel()
+        stop.set()
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, interrupt)
+    showing = asyncio.create_task(_show(run, people))
+    await asyncio.wait([running])
+    showing.cancel()
+    await asyncio.wait([showing])
+    for sentence in run.cluster.swept:
+        print(sentence, file=sys.stderr)
+    if running.cancelled():
+        raise KeyboardInterrupt
+    return running.result(), stop.is_set()
+
+
+async def _show(run: RealRun, people: Console) -> None:
+    progress, clock = Progress(run), RealClock()
+    if people.is_terminal and not people.quiet:
+        with Live(console=people, transient=True, auto_refresh=False) as live:
+            while True:
+                live.update(progress.picture(), refresh=True)
+                await sleep(clock, PICTURE_S)
+    while True:
+        for _ in range(round(LINE_S)):
+            await sleep(clock, 1.0)
+            line = progress.line()
+        print(line, file=sys.stderr, flush=True)
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        write_file(path, text.encode("utf-8", "surrogatepass"))
+    except OSError as error:
+        raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
