@@ -7,7 +7,8 @@ It differs from a real network, because the kernel completes handshakes and ackn
 
 - `connect` always succeeds. If the target does not listen, the connection is then reset.
 - A connection that is made during a cut reaches its target after the cut, unless the dialler has closed it by then.
-- A cut holds data and closes, and they arrive as soon as it ends. A one-way cut never stalls the other direction.
+- A cut holds data and closes. They arrive as soon as it ends, even if their sender died long before.
+- A one-way cut never stalls the other direction.
 - TCP's keepalive and retransmission timers never expire.
 """
 
@@ -243,13 +244,14 @@ class _End(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._writable = True
-        if exc is None or self.aborted or self.other is None:
+        if exc is None or self.aborted:
             self._forget()
             return
         if self.wire.shape.cut:  # a socket that was reset does not retransmit
             self._chunks.clear()
         self._hold("reset")
-        self.other.pump()
+        if self.other is not None:
+            self.other.pump()
 
     def pause_writing(self) -> None:
         self._writable = False

@@ -22,8 +22,6 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Any
 
-assert sys.platform == "linux"
-
 _SOL_PACKET, _PACKET_VNET_HDR, _ETH_P_IP, _SO_RCVBUFFORCE = 263, 15, 0x0800, 33
 _TARGET = 10 + 5  # the last byte of the target's MAC address, after the header with the offload state
 _FRAME_BYTES = 1 << 17
@@ -151,6 +149,7 @@ class Switch:
 
 
 def _open_port(interface: str) -> socket.socket:
+    assert sys.platform == "linux"
     port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
     port.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)  # veth leaves checksums and segmentation undone
     try:
