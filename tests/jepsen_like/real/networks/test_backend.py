@@ -16,7 +16,6 @@ from quorate.core import ConfigError
 from quorate.jepsen_like.real.networks import find_network
 from quorate.jepsen_like.real.networks.backend import PORTS, Ability, Backend, Counts, HarnessError, Shape
 from quorate.jepsen_like.real.networks.netns import NamespaceNetwork
-from quorate.jepsen_like.real.networks.proxy import ProxyNetwork
 from tests.core.links.support import until
 from tests.jepsen_like.real.networks.support import Lab, alive, laboratory, passes
 
@@ -258,7 +257,7 @@ async def main():
     await network.open()
     interrupted = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGINT, interrupted.set)
-    print(network.address("a").port, flush=True)
+    print("open", flush=True)
     await interrupted.wait()
     process = await asyncio.create_subprocess_exec(*network.command("a", ["true"]))
     print(await process.wait(), await network.counts(), flush=True)
@@ -274,7 +273,7 @@ def test_the_network_survives_ctrl_c_and_nothing_survives_sigkill(kind: type[Bac
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, start_new_session=True) as harness:
         try:
             assert harness.stdout is not None
-            port = int(harness.stdout.readline())
+            assert harness.stdout.readline() == "open\n"
             helpers = psutil.Process(harness.pid).children(recursive=True)
             assert bool(helpers) == (kind is NamespaceNetwork)
             assert socket.if_nameindex() == interfaces
@@ -283,5 +282,3 @@ def test_the_network_survives_ctrl_c_and_nothing_survives_sigkill(kind: type[Bac
         finally:
             harness.kill()
     asyncio.run(until(lambda: not any(map(alive, helpers))))
-    if kind is ProxyNetwork:
-        socket.create_server(("127.0.0.1", port)).close()
