@@ -6,7 +6,7 @@ All integers are little-endian. The CRC32C covers everything after itself. It is
 and the offset of the record, so that a record from another place never verifies. `open_count` (which start of the node
 wrote it) does the same for an earlier file of the same number.
 
-`durable` is the number of bytes of this segment that had been synced when the record was written. It is the only way to
+`durable` is the number of bytes of this segment that had been synced when the record was written. It helps to
 distinguish, at the next start, a write that was torn by a crash from a synced record that was damaged later: see
 `segments.py`.
 

@@ -20,7 +20,7 @@ from .segments import (
     DIRECTORY,
     Scan,
     SegmentHeader,
-    require_begun,
+    require_synced,
     require_unsynced_tail,
     require_whole,
     scan,
@@ -75,9 +75,7 @@ async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool) -> Replayed:
         if numbers[-1] < end.number:
             raise _missing(reader, end.number)
         last = reader.scan(numbers[-1])
-        if last.number == end.number:
-            require_begun(last, end.size_bytes, reader.where(last.number))
-        elif last.header is None:
+        if last.number != end.number and last.header is None:
             # A crash between the creation of a segment and the sync of its header leaves this.
             require_unsynced_tail(last, reader.where(last.number))
             reader.out.dropped = numbers.pop()
@@ -95,6 +93,8 @@ async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool) -> Replayed:
     following: Scan | None = None
     for number in run:
         found = following or reader.scan(number)
+        if number == end.number:
+            require_synced(found, end.size_bytes, reader.where(number))
         following = None
         if number != run[-1]:
             following = last if last and last.number == number + 1 else reader.scan(number + 1)

@@ -11,9 +11,9 @@ must stop. The evidence for the second case is a valid record after that point w
 had been synced. Such a record is appended after every sync. The kernel has it when `sync` returns. It reaches the disk
 with the next sync, at a clean shutdown, or within the half minute of the kernel's own write-back.
 
-So if bytes of the very last sync are damaged, and the power fails right after it, this looks exactly like a torn write
-and is treated as one. The same applies if a file was truncated after a crash and lost the evidence with it. Whether the
-last segment exists, and, after a clean shutdown, whether it is complete, is recorded elsewhere: see `log_end.py`.
+A segment that is truncated or lost takes that evidence with it. So a second file also says how far the last segment was
+synced: see `log_end.py`. Damage is taken for a torn write only if both kinds of evidence are gone. That takes two
+faults: the damage, and either a loss of power soon after the sync or damage to the second file.
 
 Synced records are never cut off while there is evidence for them.
 """
@@ -129,16 +129,13 @@ def require_whole(found: Scan, expected_bytes: int, where: str) -> None:
         )
 
 
-def require_begun(found: Scan, closed_bytes: int, where: str) -> None:
-    """Check that the last segment has its header, and all that it held when the log was closed. Raises `LogCorrupt`.
-
-    `closed_bytes` is 0 if the log was not closed. Additional bytes do no harm: they are cut off.
-    """
-    if found.header is not None and found.end >= closed_bytes:
+def require_synced(found: Scan, synced_bytes: int, where: str) -> None:
+    """Check that a segment has its header, and the bytes that are known to have been synced. Raises `LogCorrupt`."""
+    if found.header is not None and found.end >= synced_bytes:
         return
     why = (
-        f"it had {closed_bytes} bytes when the node stopped, but some are missing or damaged"
-        if closed_bytes
+        f"its first {synced_bytes} bytes were synced, but some are missing or damaged"
+        if synced_bytes
         else "its header is damaged"
     )
     raise LogCorrupt(f"{where} is corrupt at byte {found.end}: {why}. {ADVICE}", path=where, offset=found.end)

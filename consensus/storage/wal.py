@@ -7,6 +7,7 @@ shell of Raft sends nothing before the sync that covers what it depends on.
 The Wal owns the segment files. `sync` never returns for bytes that are not on the disk. One failure makes the Wal
 unusable, because a failed sync must not be repeated: the kernel may have dropped the bytes and would report success
 (see "fsyncgate"). A segment gets its header only after the one before it has been synced completely.
+Before `sync` returns, a second file says how far the segment was synced (`log_end.py`).
 """
 
 import asyncio
@@ -16,7 +17,8 @@ from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState
 from quorate.core import Disk, File, TooLarge
 
-from .log_end import LogEnd, write_log_end
+from .log_end import PATH as LOG_END
+from .log_end import LogEnd, encode_mark, write_log_end
 from .records import MAX_PAYLOAD_BYTES, Framing, Kind, pack_entries, pack_hard_state
 from .replay import Replayed, SealedSegment
 from .segments import DIRECTORY, SegmentHeader, encode_start, segment_path
@@ -51,6 +53,7 @@ class Wal:
         self._number = replayed.last_number
         self._size = replayed.last_bytes
         self._file: File | None = None
+        self._marks: File | None = None
         self._framing = Framing(0, 0)
         self._durable_bytes = 0
         # While the next segment is being created, appended records wait here.
@@ -164,13 +167,13 @@ class Wal:
                 await asyncio.wait([self._syncer])
             if self._failure is None and self._file is not None:
                 await self._file.sync()
+                self._close_files()
                 await write_log_end(self._disk, self._dir_id, LogEnd(self._number, self._size))
         except (DiskFailed, OSError) as error:
             logger.warning("the log was closed without a final sync: %s", error)
         finally:
             self._closed = True
-            if self._file is not None:
-                self._file.close()
+            self._close_files()
 
     def abandon(self) -> None:
         """Close immediately and write nothing more. A running sync may finish, but nothing waits for it."""
@@ -181,8 +184,7 @@ class Wal:
         if self._syncer is not None:
             self._syncer.cancel()
         self._wake(None)
-        if self._file is not None:
-            self._file.close()
+        self._close_files()
 
     def fail(self, error: BaseException) -> DiskFailed:
         """Make the Wal unusable because of `error`. Returns the exception to raise."""
@@ -195,6 +197,11 @@ class Wal:
             logger.error("%s", self._failure)
         self._wake(None)
         return DiskFailed(self._failure)
+
+    def _close_files(self) -> None:
+        for file in (self._file, self._marks):
+            if file is not None:
+                file.close()
 
     def _require_usable(self) -> None:
         if self._failure is not None:
@@ -241,15 +248,20 @@ class Wal:
 
     async def _sync_once(self) -> None:
         """One sync for all current waiters. Raises `OSError`, `DiskFailed`."""
-        assert self._file is not None
-        appended, size = self._appended, self._size
-        await self._file.sync()
-        self._synced()
-        self._durable, self._durable_bytes = appended, size
-        self._wake(appended)
+        await self._sync_segment()
         # The evidence that this much was synced. The kernel must have it when the callers continue. It does, because
         # `_wake` lets them run in the next turn of the loop.
         self._write([(Kind.DURABLE, self.shape.last, self.shape.last_term, b"")])
+
+    async def _sync_segment(self) -> None:
+        """Sync what was written so far, record how far that is, and wake its waiters. Raises `OSError`."""
+        assert self._file is not None and self._marks is not None
+        appended, size = self._appended, self._size
+        await self._file.sync()
+        self._synced()
+        self._marks.append(encode_mark(self._framing, size))
+        self._durable, self._durable_bytes = appended, size
+        self._wake(appended)
 
     def _synced(self) -> None:
         self.syncs += 1
@@ -267,7 +279,6 @@ class Wal:
     async def _begin_segment(self) -> None:
         """Seal the current segment and begin the next one. Raises `OSError`, `DiskFailed`."""
         self._rolling = True
-        appended = self._appended
         header = SegmentHeader(
             self._number + 1,
             self._open_count,
@@ -277,11 +288,8 @@ class Wal:
             self._size,
         )
         if self._file is not None:
-            await self._file.sync()
-            self._synced()
-            self._durable = appended
-            self._wake(appended)
-            self._file.close()
+            await self._sync_segment()
+            self._close_files()
             self._sealed.append(SealedSegment(self._number, header.last_index, self._size))
         path = segment_path(header.number)
         file = self._file = await self._disk.create(path)
@@ -292,6 +300,7 @@ class Wal:
         await self._disk.sync_dir(DIRECTORY)
         self._synced()
         await write_log_end(self._disk, self._dir_id, LogEnd(header.number), self._synced)
+        self._marks = self._disk.open(LOG_END)
         self._number, self._size, self._durable_bytes = header.number, len(start), len(start)
         self._framing = Framing.of(self._dir_id, header.number, self._open_count)
         self._rolling = False

@@ -34,7 +34,7 @@ T = TypeVar("T")
 SYNC_LOOKS = 10  # checks without any response, spread over `SYNC_LIMIT_S`, after which a disk has failed
 CLOSE_LIMIT_S = 1.0  # for which closing a disk may block the loop
 TOO_MANY_FILES = (errno.EMFILE, errno.ENFILE)
-RESERVE = 4  # descriptors: for a log segment, a snapshot, a directory, and a spare one
+RESERVE = 5  # descriptors: for a log segment, the record of its end, a snapshot, a directory, and a spare one
 DESCRIPTORS_RETRY_S = 1.0
 FREE_SPACE_S = 3.0  # between two measurements
 

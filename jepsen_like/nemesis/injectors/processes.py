@@ -246,7 +246,7 @@ class Rot(FaultInjector):
     byte.
 
     In a log, the byte is in the older half of the durable data, so that newer records prove that it had been synced
-    (`consensus/storage/segments.py`). Without them, corruption looks the same as a write that a crash has torn.
+    (`consensus/storage/segments.py`). So the node must refuse to start.
     """
 
     needs: ClassVar[str] = "disk"

@@ -195,8 +195,6 @@ def test_a_flipped_bit_is_detected_or_does_no_harm(
 def test_a_file_that_was_cut_off_or_lost_is_noticed_or_does_no_harm(
     steps: list[Step], segment_bytes: int, seed: int, data: st.DataObject
 ) -> None:
-    """After a clean close: at any byte. After a kill, when a torn tail is legal: the whole file."""
-
     async def main() -> None:
         replica = Replica(SimDisk("a"), segment_bytes=segment_bytes, seed=seed)
         await live(replica, steps)
@@ -209,7 +207,7 @@ def test_a_file_that_was_cut_off_or_lost_is_noticed_or_does_no_harm(
         if harm == "removed":
             disk.remove(path)
         else:
-            file, offset = disk.open(path), data.draw(st.integers(0, size - 1)) if how == "close" else 0
+            file, offset = disk.open(path), data.draw(st.integers(0, size - 1))
             file.truncate(offset)
             if harm == "zeros":
                 file.append(bytes(size - offset))

@@ -5,7 +5,13 @@ If one of these tests has to change, a `FORMAT` number must go up, and the old b
 
 from quorate.consensus.raft.types import Configuration, EntryBatch, HardState, SnapshotMeta, TermRun
 from quorate.consensus.storage.datadir import DataDir, Identity, decode_identity, encode_identity
-from quorate.consensus.storage.log_end import LogEnd, decode_log_end, encode_log_end
+from quorate.consensus.storage.log_end import (
+    LogEnd,
+    decode_log_end,
+    encode_log_end,
+    encode_mark,
+    read_log_end,
+)
 from quorate.consensus.storage.records import (
     Framing,
     Kind,
@@ -37,6 +43,7 @@ ENTRIES = (
     "060193c400c4057365742078c40179"
 )
 LOG_END = "b65172d97a7d42c900000000000000000600000000000000000000000300000000000000d204000000000000"
+MARK = "d007000000000000753119f8"
 SESSION = "d2040000000000009f4e7905"
 SNAPSHOT_HEAD = (
     "71756f72736e617001000000270000008a4c3b94952a059392a56140683a31a56240683a3291a56340683a3391a56440"
@@ -75,6 +82,21 @@ def test_the_end_of_the_log_reads_back() -> None:
     end = LogEnd(3, 1234)
     assert encode_log_end(DIR_ID, end).hex() == LOG_END
     assert decode_log_end(DIR_ID, bytes.fromhex(LOG_END)) == end
+
+
+def test_a_mark_reads_back_after_the_record_of_its_own_segment_only() -> None:
+    assert encode_mark(Framing.of(DIR_ID, 3, 9), 2000).hex() == MARK
+    for record, end in [(LogEnd(3), LogEnd(3, 2000)), (LogEnd(4), LogEnd(4))]:
+        disk = SimDisk()
+        disk.open("log-end", create=True).append(encode_log_end(DIR_ID, record) + bytes.fromhex(MARK))
+        assert read_log_end(disk, DIR_ID) == end
+
+
+def test_torn_marks_are_skipped() -> None:
+    disk, mark = SimDisk(), bytes.fromhex(MARK)
+    torn = bytes(12) + b"\xff" * 12 + mark[:5]
+    disk.open("log-end", create=True).append(encode_log_end(DIR_ID, LogEnd(3)) + mark + torn)
+    assert read_log_end(disk, DIR_ID) == LogEnd(3, 2000)
 
 
 def test_a_session_reads_back_in_its_own_directory_and_store_only() -> None:

@@ -9,6 +9,7 @@ import pytest
 from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState, TermRun
 from quorate.consensus.storage import records
+from quorate.consensus.storage.log_end import MARK_BYTES
 from quorate.core import TooLarge
 from quorate.jepsen_like.simulation.disk import SimDisk
 from tests.support import SeededEntropy, run, turns
@@ -350,7 +351,7 @@ def test_a_disk_that_fills_up_with_a_segment_s_evidence_fails_nobody_who_was_syn
         disk = SimDisk()
         opened = await open_storage(disk)
         opened.storage.write(entries=entries(1, 3))
-        disk.set_capacity(sum(len(disk.content(path)) for path in disk.files()) + 3)
+        disk.set_capacity(sum(len(disk.content(path)) for path in disk.files()) + MARK_BYTES + 3)
         await opened.storage.sync()
         with pytest.raises(DiskFailed):
             await opened.storage.sync()

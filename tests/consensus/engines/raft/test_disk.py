@@ -19,7 +19,9 @@ from quorate.consensus import (
     VoterPlan,
     open_data_dir,
 )
+from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
 from quorate.consensus.engines.raft.recovery import RaftStoreConfig
+from quorate.consensus.raft import Core, Raft
 from quorate.core import SYNC_LIMIT_S, ConfigError, DataDirError
 from quorate.jepsen_like.simulation.disk import Operation, SimDisk
 from tests.support import SeededEntropy
@@ -158,6 +160,62 @@ def test_a_power_cut_of_all_nodes_loses_nothing_that_was_acknowledged() -> None:
                 item = await world["abc"[round_ % 3]].get(b"n")
                 assert item is not None and item.version >= done
                 done = item.version  # those in flight may have been applied as well
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("core", [Raft, PySyncObjCore])
+def test_a_node_whose_log_was_cut_does_not_help_to_elect_a_leader_that_lacks_a_write(
+    core: type[Core],
+) -> None:
+    """Only a and b have the write. The log of b loses it, and a is down."""
+
+    if core is PySyncObjCore:
+        pytest.importorskip("pysyncobj")  # it cannot be imported in simulated time
+
+    async def main() -> None:
+        world = World()
+        world.core = core
+        async with world:
+            a = world.name_of(await world.ready())
+            b, c = sorted(set("abc") - {a})
+            world.isolate(c)
+            path = "log/" + world.disk(b).list("log")[-1]
+            before_bytes = len(world.disk(b).content(path))
+            item = await put(world[a], b"k")
+            world.kill(b)
+            world.kill(a)
+            world.disk(b).open(path).truncate(before_bytes)
+            world.heal()
+            with pytest.raises(LogCorrupt, match="Move the directory away"):
+                await world.start(b)
+            world.lose_directory(b)
+            await world.start(b)
+            await world.pass_time(5.0)
+            assert world.leader() is None
+            await world.start(a)
+            await world.until(lambda: world[c].peek(b"k").value == item)
+            if core is Raft:  # the other one cannot admit a new directory
+                await world.until(lambda: world[b].peek(b"k").value == item and world[b]._voters.votes())
+
+    run_virtual(main())
+
+
+def test_a_follower_that_comes_back_with_less_than_it_has_acknowledged_is_filled_again() -> None:
+    """It cannot notice that itself if the record of the log's end is cut, too."""
+
+    async def main() -> None:
+        async with World() as world:
+            leader = await world.led_by("a")
+            sizes = {path: len(world.disk("b").content(path)) for path in world.disk("b").files()}
+            item = await put(leader, b"k")
+            await world.until(lambda: world["b"].peek(b"k").value)
+            world.kill("b")
+            for path, size_bytes in sizes.items():
+                world.disk("b").open(path).truncate(size_bytes)
+            await world.start("b")
+            await world.until(lambda: world["b"].peek(b"k").value == item)
+            assert world.leader() is leader
 
     run_virtual(main())
 
