@@ -26,15 +26,15 @@ import signal
 import socket
 import sys
 import time
-import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any, TypeVar
 
-from quorate.consensus import DataDirError, Put, RaftStore, StoreError
-from quorate.core import ConfigError, QuorateError
+from quorate.consensus import Put, RaftStore, StoreError
+from quorate.core import ConfigError, DataDirError, QuorateError
 from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.runs.runner import told
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node
@@ -255,7 +255,7 @@ class Agent:
             context.write("return", id_, result)
         except Exception as error:
             log.exception("%s failed", method)
-            context.write("raise", id_, "".join(traceback.format_exception(error)[-3:]).strip())
+            context.write("raise", id_, told(error))
 
     async def change_voters(self, context: AgentContext, node: str, action: str, nodes: list[str]) -> Any:
         """Return whether the change was made, and what the store said."""
@@ -272,7 +272,7 @@ class Agent:
             found = await context.node(node).store.range(WRITES)
         except StoreError:
             return None
-        return [item.key.removeprefix(WRITES).decode() for item in found.items]
+        return [item.key.removeprefix(WRITES).decode() for item in found]
 
     # -- in the background ---------------------------------------------------------------------------------
 

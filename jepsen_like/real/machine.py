@@ -27,7 +27,7 @@ LOG_LIMIT_BYTES = 4 << 20
 
 
 class CallFailed(QuorateError):
-    """A method of the workload has raised an exception on a real node. The message has the end of its traceback."""
+    """A method of the workload has raised an exception on a real node. Its log has the traceback."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from quorate.presets import Preset, times_of
 
 from .cluster import RealCluster
 from .faults import choose, plan_faults
+from .machine import CallFailed
 from .nemesis import RealNemesis
 from .networks.backend import HarnessError
 from .spec import RealSpec
@@ -135,7 +136,14 @@ class RealRun:
         if isinstance(error, HarnessError):
             self._verdicts.append(judge("run", [], 1, "the harness failed", doubts=[str(error)]))
         elif error is not None:
-            self._verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
+            self._verdicts.append(
+                judge(
+                    "run",
+                    [str(error) if isinstance(error, CallFailed) else told(error)],
+                    1,
+                    "the run did not finish",
+                )
+            )
         elif not work.done():
             self._verdicts.append(
                 judge("run", [], 1, "the run did not finish", doubts=["it was interrupted"])
