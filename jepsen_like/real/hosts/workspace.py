@@ -150,22 +150,43 @@ def _marker(path: Path) -> str:
     return "QUORATE_" + path.name.replace("-", "_").upper()
 
 
+def _ledger(path: Path) -> list[tuple[int, float]]:
+    """Return the ids and start times of the leaders."""
+    entries = []
+    with suppress(FileNotFoundError):
+        for line in (path / _LEDGER).read_text().splitlines():
+            with suppress(ValueError):
+                pid, started = line.split()
+                entries.append((int(pid), float(started)))
+    return entries
+
+
 def _recorded_sessions(path: Path) -> set[int]:
     """Return the sessions in the ledger whose leaders still exist."""
     sessions = set()
-    with suppress(FileNotFoundError):
-        for line in (path / _LEDGER).read_text().splitlines():
-            with suppress(ValueError, psutil.Error):
-                pid, started = line.split()
-                if psutil.Process(int(pid)).create_time() == float(started):
-                    sessions.add(int(pid))
+    for pid, started in _ledger(path):
+        with suppress(psutil.Error):
+            if psutil.Process(pid).create_time() == started:
+                sessions.add(pid)
     return sessions
+
+
+def _remove_faketime_memory(pid: int) -> None:
+    """Remove the shared memory that libfaketime leaves when its first process is killed."""
+    with suppress(psutil.NoSuchProcess):
+        if is_alive(psutil.Process(pid)):  # the id was reused
+            return
+    for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
+        with suppress(OSError):
+            Path("/dev/shm", name).unlink()
 
 
 def _remove(path: Path) -> int:
     """Remove a workspace that the caller has locked, and return how many processes were killed."""
     try:
         killed = kill_processes(lambda: find_processes(_marker(path), None, _recorded_sessions(path)))
+        for pid, _ in _ledger(path):
+            _remove_faketime_memory(pid)
         shutil.rmtree(path)
     except (OSError, HarnessError) as error:
         raise HarnessError(f"Cannot remove {path}: {error}") from error
