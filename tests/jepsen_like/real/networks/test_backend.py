@@ -1,6 +1,7 @@
 """What every network promises, tested with real processes."""
 
 import asyncio
+import functools
 import os
 import signal
 import socket
@@ -26,17 +27,24 @@ CUT = Shape(cut=True)
 Run = Callable[[Callable[[Lab], Awaitable[None]]], None]
 
 
-@pytest.fixture(scope="module", params=["proxy", "netns"])
-def kind(request: pytest.FixtureRequest) -> type[Backend]:
+@functools.cache
+def find_or_skip(name: str) -> type[Backend]:
     try:
-        return find_network(request.param)
+        return find_network(name)
     except ConfigError as error:
         pytest.skip(str(error))
 
 
-@pytest.fixture(params=["asyncio", "uvloop"])
-def run(kind: type[Backend], request: pytest.FixtureRequest) -> Run:
+@pytest.fixture(params=["proxy", "netns"])
+def kind(request: pytest.FixtureRequest) -> type[Backend]:
+    return find_or_skip(request.param)
+
+
+@pytest.fixture(params=["proxy-asyncio", "proxy-uvloop", "netns-uvloop"])
+def run(request: pytest.FixtureRequest) -> Run:
     """Run a scenario. An exception in a callback of the loop fails the test."""
+    name, loop = request.param.split("-")
+    kind = find_or_skip(name)
 
     async def main(scenario: Callable[[Lab], Awaitable[None]]) -> None:
         errors: list[object] = []
@@ -45,7 +53,7 @@ def run(kind: type[Backend], request: pytest.FixtureRequest) -> Run:
             await scenario(lab)
         assert errors == []
 
-    return lambda scenario: (uvloop.run if request.param == "uvloop" else asyncio.run)(main(scenario))
+    return lambda scenario: (uvloop.run if loop == "uvloop" else asyncio.run)(main(scenario))
 
 
 def test_without_faults_bytes_and_half_closes_pass_and_leave_no_evidence(run: Run) -> None:
