@@ -9,6 +9,7 @@ from .files import parse_history
 from .models import ABSENT, Effect, Model, Refusal, Rules
 from .operations import MODEL_NAMES, Operation, find_model, partition
 from .search import Search
+from .sequential import sequential_model
 
 __all__ = [
     "ABSENT",
@@ -27,4 +28,5 @@ __all__ = [
     "find_model",
     "parse_history",
     "partition",
+    "sequential_model",
 ]
