@@ -104,6 +104,11 @@ class Exports:
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
 
+    @property
+    def exported(self) -> tuple[Any, ...]:
+        """All exported classes and functions."""
+        return tuple(self._names)
+
     def factory_of(self, kind: type) -> Factory | None:
         """The factory with which a class was exported, if any."""
         return self._factories.get(kind)

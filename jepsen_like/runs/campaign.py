@@ -3,7 +3,7 @@
     specs = [RunSpec("registry", seed=seed, time_s=60.0) for seed in parse_seeds("1..200")]
     tally = Tally()
     for result in run_campaign(specs, jobs=4):      # in the order in which they finish
-        tally.add(result.summary)
+        tally.add(result.summary, result.goals)
         if result.outcome == "invalid":
             print(result.summary.reason, result.summary.command)
 
@@ -17,12 +17,13 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from math import isfinite
 from typing import Any
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import RealClock
+from quorate.jepsen_like.goals import GoalEvent, Goals
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import RunSummary, render, summarise
@@ -75,14 +76,15 @@ def run_one(spec: RunSpec, *, keep: Keep | None = None, command: str | None = No
     except Exception as error:  # noqa: BLE001 -- any error is a finding of the run
         record = _broken(spec, error)
     trace = tuple(record.figures.get("trace", ()))
-    figures = {name: value for name, value in record.figures.items() if name != "trace"}
+    goals = tuple(record.figures.get("goals", ()))
+    figures = {name: value for name, value in record.figures.items() if name not in ("trace", "goals")}
     record = replace(record, figures=figures, command=record.command if command is None else command)
     wanted: tuple[Which, ...] = ("all",) if record.outcome == "valid" else ("all", "failing")
     history = record.history.dump() if keep.histories in wanted else ""
     page = render(record) if keep.pages in wanted else ""
     summary = summarise(record)
     summary = replace(summary, figures=summary.figures | {"wall_s": round(clock.monotonic() - began_s, 3)})
-    return Result(spec.attempted(figures), summary, history, page, trace)
+    return Result(spec.attempted(figures), summary, history, page, trace, goals)
 
 
 def _broken(spec: RunSpec, error: Exception) -> RunRecord:
@@ -142,7 +144,7 @@ def quiet() -> Iterator[None]:
 class Tally:
     """The totals of many runs. `faults` counts the injected faults by kind, and `proven` those with evidence.
 
-    `repeated` counts the runs that needed other faults: see `run`.
+    `repeated` counts the runs that needed other faults: see `run`. `goals` are those of all runs together.
     """
 
     outcomes: Counter[Outcome] = field(default_factory=Counter)
@@ -153,8 +155,10 @@ class Tally:
     simulated_s: float = 0.0
     messages: int = 0
     repeated: int = 0
+    goals: Goals = field(default_factory=Goals)
 
-    def add(self, run: RunSummary) -> None:
+    def add(self, run: RunSummary, goals: Iterable[GoalEvent] = ()) -> None:
+        self.goals.add(*goals)
         self.outcomes[run.outcome] += 1
         for verdict in run.verdicts:
             self.verdicts.setdefault(verdict.checker, Counter())[verdict.outcome] += 1
@@ -172,10 +176,12 @@ class Tally:
 
     @property
     def outcome(self) -> Outcome:
-        """The worst outcome: invalid, else unknown (also if there are no runs), else valid."""
+        """The worst outcome: invalid, else unknown (also without runs, or if no run reached a goal), else valid."""
         if self.outcomes["invalid"]:
             return "invalid"
-        return "unknown" if self.outcomes["unknown"] or not self.runs else "valid"
+        if self.outcomes["unknown"] or not self.runs:
+            return "unknown"
+        return self.goals.verdict().outcome if self.goals else "valid"
 
     @property
     def operation_count(self) -> int:
@@ -194,4 +200,5 @@ class Tally:
             "simulated_s": round(self.simulated_s, 3),
             "messages": self.messages,
             "repeated": self.repeated,
+            **({"goals": asdict(self.goals.verdict())} if self.goals else {}),
         }

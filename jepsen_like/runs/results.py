@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+from quorate.jepsen_like.goals import GoalEvent
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 from quorate.jepsen_like.report import RunSummary, document, summarise
@@ -34,6 +35,7 @@ class Result:
     history: str = ""
     page: str = ""
     trace: tuple[str, ...] = ()
+    goals: tuple[GoalEvent, ...] = ()
 
     @property
     def outcome(self) -> Outcome:
@@ -54,15 +56,15 @@ def result_as_json(result: Result) -> dict[str, Any]:
         "history": result.history,
         "page": result.page,
         "trace": list(result.trace),
+        "goals": list(result.goals),
     }
 
 
 def result_from_json(spec: RunSpec, found: dict[str, Any]) -> Result:
     """Return the result that `result_as_json` wrote."""
     summary = summary_from_json(found["summary"])
-    return Result(
-        spec.attempted(summary.figures), summary, found["history"], found["page"], tuple(found["trace"])
-    )
+    trace, goals = tuple(found["trace"]), tuple(found["goals"])
+    return Result(spec.attempted(summary.figures), summary, found["history"], found["page"], trace, goals)
 
 
 def summary_from_json(found: dict[str, Any]) -> RunSummary:

@@ -12,7 +12,7 @@ import asyncio
 import json
 import shlex
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Literal
@@ -21,6 +21,7 @@ from quorate.cluster_store import REPLICATED, require_packages
 from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError, QuorateError
 from quorate.jepsen_like.checkers import check_evidence, served_during
+from quorate.jepsen_like.goals import Goals, collecting, declared
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import (
     KINDS,
@@ -120,9 +121,11 @@ class RunSpec:
         knobs = Stream(self.seed, "knobs")
         order: Order = "seeded" if knobs.chance(0.5) else "fifo"
         snapshot_after_bytes = knobs.choice(SNAPSHOTS)
+        workload = find_workload(self.workload)
+        untouched = (*workload.fatal, *workload.untouched)
         return replace(
             self,
-            plan=self._planned_faults() if self.plan is None else self.plan,
+            plan=self.random_faults(untouched) if self.plan is None else self.plan,
             operations=self._planned_operations() if self.operations is None else self.operations,
             order=order if self.order is None else self.order,
             snapshot_after_bytes=(
@@ -195,11 +198,10 @@ class RunSpec:
         except (ValueError, TypeError, QuorateError) as error:
             raise ConfigError(f"this is not a saved run:  {error}") from error
 
-    def _planned_faults(self) -> tuple[Fault, ...]:
+    def random_faults(self, untouched: Sequence[str] = ()) -> tuple[Fault, ...]:
+        """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`."""
         if self.faults == "none":
             return ()
-        workload = find_workload(self.workload)
-        untouched = (*workload.fatal, *workload.untouched)
         if not self.spares:
             untouched = (*untouched, "voter")
         if self.store == "pysyncobj":
@@ -242,6 +244,9 @@ class _Run:
 def run(spec: RunSpec, *, trace: bool = False) -> RunRecord:
     """Run a spec and judge it. With `trace`, the lines of the trace are in `figures["trace"]`.
 
+    If the workload or its exports have goals, their events are in `figures["goals"]`. A false `always` makes the run invalid.
+    Whether all goals were reached is a question for many runs: see `Tally`.
+
     Random faults can leave clients without service nearly all the time. Such a run proves nothing, so it is repeated with
     the faults of the next `attempt`, which is then in `figures`. If the run itself fails (a hang, an uncaught exception, a
     node that does not come back), the checker "run" gives the verdict `invalid`. Raises `ConfigError` or `PlanError` if the spec cannot be run.
@@ -264,13 +269,20 @@ def _run(spec: RunSpec, trace: bool) -> RunRecord:
     this = _Run(full, find_workload(spec.workload)())
     if spec.attempt:
         this.figures["attempt"] = spec.attempt
+    goals = Goals(declared(type(this.workload), *this.workload.exports))
     try:
-        simulate(lambda: _main(this, trace), limit_s=full.time_s + LIMIT_S)
+        with collecting(goals.add):
+            simulate(lambda: _main(this, trace), limit_s=full.time_s + LIMIT_S)
     except ConfigError:  # the spec cannot be run
         raise
     except Exception as error:  # noqa: BLE001 -- any error means that the run did not finish
         this.verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
-    return _judged(this, spec)
+    record = _judged(this, spec)
+    if goals:
+        record = replace(record, figures=record.figures | {"goals": goals.events})
+    if (broken := goals.broken()) is not None:
+        record = replace(record, verdicts=(broken, *record.verdicts))
+    return record
 
 
 def told(error: BaseException) -> str:
@@ -356,13 +368,20 @@ async def _watch(this: _Run, context: RunContext) -> None:
         this.workload.witness(context)
         if sim.now >= next_look_s:
             next_look_s = sim.now + LEADER_LOOK_S
-            for name in sim.names:
-                store = sim.node(name).store if sim.ready(name) else None
-                term = store.status().term if store is not None and store.leads() else 0
-                if term != leads[name]:
-                    leads[name] = term
-                    this.leaders.append(LeaderRecord(round(sim.now * 1e9), name, term, term > 0))
+            this.leaders += changed_leaders(sim, leads)
         await sim.run_for(WITNESS_S)
+
+
+def changed_leaders(sim: Simulation, leads: dict[str, int]) -> list[LeaderRecord]:
+    """Return the changes since the last call. `leads` keeps the term in which each node leads, or 0."""
+    changes = []
+    for name in sim.names:
+        store = sim.node(name).store if sim.ready(name) else None
+        term = store.status().term if store is not None and store.leads() else 0
+        if term != leads[name]:
+            leads[name] = term
+            changes.append(LeaderRecord(round(sim.now * 1e9), name, term, term > 0))
+    return changes
 
 
 async def _within(sim: Simulation, limit_s: float, task: "asyncio.Task[None]") -> None:

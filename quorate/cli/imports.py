@@ -10,10 +10,16 @@ from quorate.core import ConfigError
 
 def load_all(option: str, texts: list[str]) -> list[Any]:
     """Import all `module:Class` in `texts`, also from the current directory. Raises `ConfigError`."""
-    here = os.getcwd()
-    if texts and here not in sys.path:
-        sys.path.insert(0, here)
+    if texts:
+        search_here()
     return [load(option, text) for text in texts]
+
+
+def search_here() -> None:
+    """Let imports find the modules in the current directory."""
+    here = os.getcwd()
+    if here not in sys.path:
+        sys.path.insert(0, here)
 
 
 def load(option: str, text: str) -> Any:

@@ -16,12 +16,14 @@ from rich.console import Console
 from rich.text import Text
 
 from quorate.cli.failures import INTERRUPTED, CommandFailed
+from quorate.cli.imports import search_here
 from quorate.cli.output import print_json
 from quorate.core import ConfigError, RealClock
 from quorate.core.runtime.real import read_file, write_file
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import describe
-from quorate.jepsen_like.report import document, index_page, junit, report_name
+from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.report import document, index_page, junit, report_name, summarise
 from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import Tally, check_spec, quiet, run_campaign, run_one
 from quorate.jepsen_like.runs.results import Keep, Result, Which
@@ -75,7 +77,8 @@ def default_jobs() -> int:
 
 
 def read_plan(path: Path) -> RunSpec:
-    """Read a saved run. Raises `ConfigError`."""
+    """Read a saved run. Its workload may be in the current directory. Raises `ConfigError`."""
+    search_here()
     try:
         return RunSpec.parse(read_file(path).decode("utf-8"))
     except (UnicodeDecodeError, ConfigError) as error:
@@ -168,12 +171,12 @@ class _Campaign:
 
     def _add(self, result: Result) -> None:
         options, seed = self.options, result.spec.seed
-        self.tally.add(result.summary)
+        self.tally.add(result.summary, result.goals)
         if options.report is not None:
             self._write_report(result)
         if options.trace is not None:
             self._write(options.trace, "".join(f"{line}\n" for line in result.trace))
-        self.results[seed] = replace(result, history="", page="", trace=())
+        self.results[seed] = replace(result, history="", page="", trace=(), goals=())
         if result.outcome != "valid":
             self._failures += 1
             report = str(options.report / self.links[seed]) if options.report and seed in self.links else None
@@ -210,8 +213,15 @@ class _Campaign:
         """Write the files that cover all runs, except those of `save_results`."""
         options = self.options
         summaries = [result.summary for result in self._ordered()]
+        links = [self.links.get(result.spec.seed) for result in self._ordered()]
+        goals = self.tally.goals
+        if goals and (verdict := goals.verdict()).outcome == "unknown":  # no single seed shows this
+            spec = options.spec
+            summaries.append(
+                summarise(RunRecord(spec.workload, None, spec.names, 0.0, History(), (verdict,)))
+            )
+            links.append(None)
         if options.report is not None:
-            links = [self.links.get(result.spec.seed) for result in self._ordered()]
             self._write(options.report / "index.html", index_page(summaries, links))
         if options.junit is not None:
             self._write(options.junit, junit(summaries))
@@ -312,7 +322,7 @@ class _Campaign:
 
     def _save_smaller(self, spec: RunSpec) -> Path:
         """Save a reduced run, with its report in the directory of the others."""
-        name = f"{spec.workload}-seed-{spec.seed}-small"
+        name = f"{spec.workload.replace(':', '-')}-seed-{spec.seed}-small"
         path = (self.options.report or Path()) / f"{name}.json"
         self._write(path, spec.dump())
         if self.options.report is not None:

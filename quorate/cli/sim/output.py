@@ -197,6 +197,10 @@ def print_sum(people: Console, tally: Tally, took_s: float) -> None:
                 f"{count(tally.repeated, 'seed')} repeated with other faults, because clients were hardly served during the first"
             )
         )
+    if tally.goals:
+        goals = tally.goals.verdict()
+        for line in goals.problems or (goals.summary,):
+            people.print(Text(f"goals: {line}", style=COLOURS[goals.outcome]), soft_wrap=True)
     verdict = Text(tally.outcome, style=COLOURS[tally.outcome])
     verdict.append(
         f": {count(tally.runs, 'seed')}: {', '.join(f'{tally.outcomes[name]:,} {name}' for name in COLOURS)}",  # type: ignore[index]
