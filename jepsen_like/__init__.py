@@ -1,6 +1,7 @@
 """The test harness: simulation, faults, workloads, histories, checkers and reports, also for users' applications.
 
     simulate(main)                          a whole cluster in one process, on simulated time (`simulation`)
+    @quorate.sim_test(seeds=200)            a pytest test in such a cluster, under faults, for many seeds (`testing`)
     run(RunSpec("registry", seed=7))        a workload under faults, from a seed to its verdicts (`runs.runner`)
     run_campaign(...)                       many such runs, on all cores (`runs.campaign`)
     Nemesis(sim, plan(...))                 injects a plan of faults into a simulation (`nemesis`)
@@ -31,7 +32,7 @@ from .checkers import (
     claim_intervals,
 )
 from .history import Completion, History, HistoryError, Op
-from .linear import LinearResult, check_linearizable, parse_history
+from .linear import LinearResult, check_linearizable, parse_history, sequential_model
 from .nemesis import Fault, Nemesis, plan
 from .real.in_process.network import FaultyNetwork
 from .real.in_process.taps import Evidence
@@ -43,11 +44,15 @@ from .runs.runner import RunSpec, run
 from .runs.shrink import Shrunk, shrink_run
 from .simulation import Hang, NodeDied, NodeIsDown, NotSimulated, Simulation, SimulationError, simulate
 from .simulation.disk import DiskFault, SimDisk
+from .testing.clients import Clients
+from .testing.workload import SimpleWorkload
+from .verdict import judge
 from .watchdogs import Watchdogs
 from .workloads import WORKLOADS, PlannedOp, RunContext, Workload
 
 __all__ = [
     "WORKLOADS",
+    "Clients",
     "Completion",
     "DiskFault",
     "Evidence",
@@ -74,6 +79,7 @@ __all__ = [
     "RunSpec",
     "Shrunk",
     "SimDisk",
+    "SimpleWorkload",
     "Simulation",
     "SimulationError",
     "Tally",
@@ -95,6 +101,7 @@ __all__ = [
     "check_order",
     "check_unique_ids",
     "claim_intervals",
+    "judge",
     "parse_history",
     "parse_seeds",
     "plan",
@@ -102,6 +109,7 @@ __all__ = [
     "run",
     "run_campaign",
     "run_one",
+    "sequential_model",
     "shrink_run",
     "simulate",
 ]

@@ -8,6 +8,8 @@ This module exports what most programs need. For the rest, see `quorate.core`, `
 `quorate.registry` and `quorate.jepsen_like`.
 """
 
+from typing import TYPE_CHECKING
+
 from quorate.consensus import (
     Cached,
     DataDirInUse,
@@ -114,6 +116,7 @@ from quorate.core import (
     reentrant,
     register_type,
 )
+from quorate.core.goals import always, reachable, sometimes
 from quorate.hashing import Ring
 from quorate.registry import (
     Change,
@@ -173,6 +176,19 @@ from .monitoring.vitals import Vitals
 from .node import Node
 from .presets import Preset
 from .topology import NodeInfo, Topology
+
+if TYPE_CHECKING:
+    from quorate.jepsen_like.testing.decorator import sim_test
+else:
+
+    def __getattr__(name: str) -> object:
+        """Load the harness only when a test asks for `sim_test`."""
+        if name != "sim_test":
+            raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+        from quorate.jepsen_like.testing.decorator import sim_test
+
+        return sim_test
+
 
 __version__ = "0.1.0"
 
@@ -325,6 +341,7 @@ __all__ = [
     "Vitals",
     "Where",
     "WrongDataDir",
+    "always",
     "child",
     "connect",
     "cron",
@@ -336,7 +353,10 @@ __all__ = [
     "notify_systemd",
     "only_one",
     "raises",
+    "reachable",
     "reentrant",
     "register_type",
     "run",
+    "sim_test",
+    "sometimes",
 ]

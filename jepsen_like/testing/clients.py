@@ -1,0 +1,116 @@
+"""The clients of a `sim_test`: they run operations on the nodes, and record them in the history.
+
+    async def deposit(node: quorate.Node, amount: int) -> int:
+        bank = await node.singleton(BANK)
+        return await bank.call(Bank.deposit, amount)
+
+    await clients.repeat(lambda: clients.call(deposit, 10))
+
+An operation is an `async def` that gets a node. It runs as part of that node's process, so it is paused and killed with it.
+Its arguments and its result must be JSON values. It should make at most one call that has an effect, because an error
+such as `NoQuorum` counts as proof that the whole operation had none.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation, Stream
+from quorate.jepsen_like.workloads import Outcome
+
+from .outcomes import outcome_of
+
+Operation = Callable[..., Awaitable[Any]]
+
+RETRY_S = 0.1
+
+
+class Clients:
+    """The clients of one simulation. `random` follows from its seed. `repeat` ends at the simulated time `until_s`."""
+
+    def __init__(self, sim: Simulation, history: History, until_s: float) -> None:
+        self.random: Stream = sim.tape.stream("clients")
+        self._sim = sim
+        self._history = history
+        self._until_s = until_s
+        self._idle: list[int] = []  # processes of the history that may invoke again
+
+    async def call(
+        self, operation: Operation, *args: Any, key: str | None = None, on: str | None = None
+    ) -> Op:
+        """Run `operation(node, *args)` once, on the node `on` or on any that is ready. Returns the completion.
+
+        Its `type` is "ok" and its `value` the result; or "fail" if nothing happened; or "info" if the outcome is unknown,
+        as after a timeout or the death of the node. Errors that no fault explains are raised. In the history, f is the name
+        of the function, and the value its argument (a list, if there are several). `key` names the object, for checkers.
+        """
+        sim, history = self._sim, self._history
+        name = on or await self._any_node()
+        process = self._idle.pop() if self._idle else history.new_process()
+        value = args[0] if len(args) == 1 else args or None
+        invoked = history.invoke(sim.now, process, operation.__name__, key, value)
+        type_, result = await self._run(name, operation, args)
+        if type_ != "info":
+            self._idle.append(process)
+        return history.complete(sim.now, invoked, type_, result)
+
+    async def insist(
+        self,
+        operation: Operation,
+        *args: Any,
+        key: str | None = None,
+        on: str | None = None,
+        timeout_s: float = 60.0,
+    ) -> Any:
+        """Repeat `call` until it is "ok", and return the result. Raises `TimeoutError`.
+
+        The operation may take effect more than once, so use this for reads and for idempotent writes.
+        """
+        until_s = self._sim.now + timeout_s
+        while (done := await self.call(operation, *args, key=key, on=on)).type != "ok":
+            if self._sim.now >= until_s:
+                raise TimeoutError(f"{done.f} did not succeed within {timeout_s:g} s: {done.value['error']}")
+            await self._sim.run_for(RETRY_S)
+        return done.value
+
+    async def repeat(
+        self, step: Callable[[], Awaitable[object]], *, count: int = 3, every_s: float = 0.5
+    ) -> None:
+        """Run `count` concurrent loops of `await step()`, until the test's `time_s` is over.
+
+        Each loop pauses between its steps, for `every_s` seconds on average. Raises what a step raises.
+        """
+
+        async def loop() -> None:
+            while self._sim.now < self._until_s:
+                await step()
+                await self._sim.run_for(self.random.uniform(0.0, 2.0 * every_s))
+
+        tasks = [asyncio.create_task(loop(), name=f"client {number}") for number in range(count)]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _any_node(self) -> str:
+        """Return a ready node. If there is none, return one that is not, after a pause."""
+        ready = [name for name in self._sim.names if self._sim.ready(name)]
+        if not ready:
+            await self._sim.run_for(RETRY_S)
+        return self.random.choice(ready or self._sim.names)
+
+    async def _run(self, name: str, operation: Operation, args: tuple[Any, ...]) -> Outcome:
+        try:
+            node = self._sim.node(name)
+        except NodeIsDown:
+            return "fail", {"error": "NodeIsDown"}
+
+        async def run() -> Outcome:
+            return await outcome_of(operation(node, *args))
+
+        try:
+            return await self._sim.start(name, run())
+        except NodeDied:
+            return "info", {"error": "NodeDied"}

@@ -1,0 +1,195 @@
+"""`quorate.sim_test`: turns an `async def` into a pytest test that runs in a simulated cluster, once for each seed.
+
+pytest sees a plain function without the arguments `sim`, `nemesis`, `history` and `clients`. So no plugin for async tests
+touches it, and fixtures with these names remain free for other tests. The options are in `pytest_quorate.py`.
+"""
+
+import functools
+import inspect
+import re
+import shlex
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from quorate.core import ConfigError
+from quorate.core.runtime.real import read_file, write_file
+from quorate.jepsen_like.goals import Goals, declared
+from quorate.jepsen_like.nemesis import Fault, describe, dump_plan, parse_plan
+from quorate.jepsen_like.report import render
+from quorate.jepsen_like.report.text import count
+from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
+from quorate.jepsen_like.runs.runner import TIME_S, WARM_UP_S, RunSpec
+
+from .trial import ARGUMENTS, Scenario, Trial, shrink_trial, try_seed
+
+if TYPE_CHECKING:  # `from quorate import *` must work without it
+    import pytest
+
+REPORTS = "quorate-reports"
+NAME_LIMIT = 150  # characters of a test's id in the name of a file
+
+
+def sim_test(
+    *,
+    seeds: int | Iterable[int] = 20,
+    nodes: int = 3,
+    faults: str | Sequence[Fault] = "all",
+    exports: Sequence[Any] = (),
+    time_s: float = TIME_S,
+    members: int = 0,
+    spares: int = 0,
+    preset: str = "lan",
+    goals: Collection[str] | None = None,
+    shrink_s: float = 10.0,
+) -> Callable[[Callable[..., Awaitable[object]]], Callable[..., None]]:
+    """Run an `async def` test in a simulated cluster under faults, for the seeds from 1 to `seeds`, or for those listed.
+
+    The test gets the arguments that it names: `sim`, `nemesis`, `history` and `clients` are new for each seed. Others are
+    pytest's fixtures, which all seeds share. It fails by raising, or by returning verdicts that are not valid.
+
+    `faults` selects kinds of random faults ("partition,kill"; "none"), or lists the faults. They are injected during the
+    first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares` and `preset` are those of
+    `Simulation`. All goals in the test and the exports must be reached by some seed, or only those that `goals` names.
+
+    The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
+    An unknown outcome fails the test, too. Raises `ConfigError` for invalid arguments. See `docs/testing.md`.
+    """
+    own_seeds = tuple(range(1, seeds + 1) if isinstance(seeds, int) else seeds)
+    if not own_seeds:
+        raise ConfigError("a sim_test needs at least one seed")
+    spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset)
+    spec = replace(spec, faults=faults) if isinstance(faults, str) else replace(spec, plan=tuple(faults))
+
+    def decorate(function: Callable[..., Awaitable[object]]) -> Callable[..., None]:
+        if not inspect.iscoroutinefunction(function):
+            raise ConfigError(f"{function.__name__} must be an `async def` to be a sim_test")
+        signature = inspect.signature(function)
+        named = signature.parameters
+
+        @functools.wraps(function)
+        def test(*args: object, request: "pytest.FixtureRequest", **fixtures: object) -> None:
+            __tracebackhide__ = True
+            import pytest
+
+            if "request" in named:
+                fixtures["request"] = request
+
+            def body(given: Mapping[str, object]) -> Awaitable[object]:
+                return function(*args, **fixtures, **{name: given[name] for name in given if name in named})
+
+            scenario = Scenario(request.node.name, body, spec, exports, (Exception, pytest.fail.Exception))
+            search = _Search(request, scenario, shrink_s)
+            search.run(own_seeds, Goals(declared(function, *exports)), goals)
+
+        kept = [one for one in named.values() if one.name not in (*ARGUMENTS, "request")]
+        kept.append(inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY))
+        test.__signature__ = signature.replace(parameters=kept)  # type: ignore[attr-defined]  # pytest reads it
+        return test
+
+    return decorate
+
+
+class _Search:
+    """Runs the seeds of one test, and reports the first that is not valid."""
+
+    def __init__(self, request: "pytest.FixtureRequest", scenario: Scenario, shrink_s: float) -> None:
+        self._config = request.config
+        self._test_id: str = request.node.nodeid
+        self._file = request.path
+        self._shrink_s = shrink_s
+        self._plan_file = self._option("plan")
+        if self._plan_file is not None:
+            plan = parse_plan(read_file(Path(self._plan_file)).decode())
+            scenario = replace(scenario, spec=replace(scenario.spec, plan=plan))
+        self._scenario = scenario
+
+    def run(self, own_seeds: Sequence[int], goals: Goals, required: Collection[str] | None) -> None:
+        __tracebackhide__ = True
+        chosen = self._option("seed")
+        seeds = own_seeds if chosen is None else parse_seeds(chosen)
+        replay = chosen is not None and len(seeds) == 1
+        unknown: Trial | None = None  # a later seed may be invalid, which matters more
+        with nullcontext() if replay else quiet():
+            for seed in seeds:
+                trial = try_seed(self._scenario, seed)
+                goals.add(*trial.goals.events)
+                if trial.record.outcome == "invalid":
+                    lines = self._describe(trial)
+                    if trial.plan and self._shrink_s > 0 and not replay:
+                        lines += self._shrink(trial)
+                    _fail(lines, trial.error)
+                if trial.record.outcome == "unknown":
+                    unknown = unknown or trial
+        if unknown is not None:
+            _fail(self._describe(unknown))
+        if (goals or required) and not replay and not (verdict := goals.verdict(required)).valid:
+            head = f"unknown: no seed failed, but {count(len(seeds), 'seed')} did not reach every goal"
+            _fail([head, *(f"  {problem}" for problem in verdict.problems)])
+
+    def _describe(self, trial: Trial) -> list[str]:
+        record = trial.record
+        lines = [f"seed {trial.seed}: {record.outcome}"]
+        for verdict in record.verdicts:
+            if verdict.outcome == record.outcome and verdict.checker != "test":  # pytest shows the error
+                lines += [f"  {verdict.checker}: {text}" for text in verdict.problems or (verdict.summary,)]
+        return lines + self._keep(trial, self._path(trial, ".html"), self._plan_file)
+
+    def _shrink(self, trial: Trial) -> list[str]:
+        small = shrink_trial(self._scenario, trial, self._shrink_s)
+        if small is None:
+            return [
+                "The seed did not fail again. The test may keep state between seeds, for example in a fixture."
+            ]
+        if small.plan == trial.plan:
+            return [f"no smaller plan than its {count(len(trial.plan), 'fault')} was found"]
+        plan_file = self._path(trial, "-small.json")
+        write_file(plan_file, dump_plan(small.plan).encode())
+        head = f"shrunk from {count(len(trial.plan), 'fault')} to {len(small.plan)}"
+        if small.plan:
+            head += f" (start, counted from {WARM_UP_S:g} s; duration; kind):"
+        kept = self._keep(small, self._path(trial, "-small.html"), self._shown(plan_file))
+        return [head, *describe(small.plan).splitlines(), *kept]
+
+    def _keep(self, trial: Trial, page: Path, plan_file: str | None) -> list[str]:
+        """Write the report of a trial. Returns the lines that lead to it and to the replay."""
+        words = [
+            "pytest",
+            f"{self._shown(self._file)}::{self._test_id.partition('::')[2]}",
+            f"--quorate-seed={trial.seed}",
+        ]
+        if plan_file is not None:
+            words.append(f"--quorate-plan={plan_file}")
+        command = shlex.join(words)
+        write_file(page, render(replace(trial.record, command=command)).encode("utf-8", "surrogatepass"))
+        return [f"  replay: {command}", f"  report: {self._shown(page)}"]
+
+    def _path(self, trial: Trial, ending: str) -> Path:
+        folder = self._option("report")
+        base = (
+            self._config.rootpath / REPORTS if folder is None else self._config.invocation_params.dir / folder
+        )
+        name = re.sub(r"\W+", "-", self._test_id.replace(".py::", "-")).strip("-")[-NAME_LIMIT:]
+        return base / f"{name}-seed-{trial.seed}{ending}"
+
+    def _shown(self, path: Path) -> str:
+        here = self._config.invocation_params.dir
+        return str(path.relative_to(here) if path.is_relative_to(here) else path)
+
+    def _option(self, name: str) -> str | None:
+        """None if the option is not given, or if the plugin is not loaded."""
+        value: str | None = self._config.getoption(f"quorate_{name}", None)
+        return value
+
+
+def _fail(lines: Sequence[str], error: BaseException | None = None) -> NoReturn:
+    """Fail the test, with its own error if there is one, so that pytest shows the line and `--pdb` stops there."""
+    __tracebackhide__ = True
+    import pytest
+
+    if error is None:
+        pytest.fail("\n".join(lines), pytrace=False)
+    error.add_note("\n".join(lines))
+    raise error
