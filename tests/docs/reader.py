@@ -44,7 +44,8 @@ class Reader:
         printed = sorted(
             {port for language, text in every if language != "text" for port in PORT.findall(text)}
         )
-        free = dict(zip(printed, run(free_ports(RealNetwork(), RealEntropy(), len(printed))), strict=True))
+        ports = run(free_ports(RealNetwork(), RealEntropy(), len(printed))) if printed else []
+        free = dict(zip(printed, ports, strict=True))
 
         def here(text: str) -> str:
             return PORT.sub(lambda port: str(free[port[0]]), text)

@@ -1,0 +1,47 @@
+"""The tutorial `testing.md` works as printed. Only the seed that finds the bug may be another one."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from .pages import ROOT
+from .reader import Reader, programs, reading, shapes
+
+PAGE = "testing.md"
+
+
+@pytest.mark.parametrize("name", ["bank.py", "test_bank.py"])
+def test_the_page_prints_the_example(name: str) -> None:
+    _docstring, code = (ROOT / "examples/testing" / name).read_text().split("\n\n", 1)
+    assert programs(PAGE)[name] == f"# {name}\n{code}"
+
+
+def fails(reader: Reader, part: str, varying: str) -> str:
+    """Run the next block, and compare its output with the page. Later blocks get the seed that has failed."""
+    shown = "\n".join(line for line in reader.left[0][1].splitlines() if not re.search(varying, line))
+    output = reader.type(part)
+    assert shapes(shown) <= shapes(output), output
+    seed = re.findall(r"seed (\d+): invalid", output)[0]
+    command, then = reader.left[0]
+    reader.left[0] = (re.sub(r"(seed[=-])1\b", rf"\g<1>{seed}", command), then)
+    return output
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-p pytest_quorate")  # in case the entry point is not installed
+    with reading(PAGE, tmp_path) as reader:
+        found = fails(reader, "pytest -q test_bank.py", "shrunk| s  |small")  # a busy machine shrinks less
+        wrong = re.findall(r"assert \d+ == 500", found)[0]
+        assert wrong in reader.type("--quorate-seed")
+        reader.look("sed", lambda _: True)
+        reader.look("test_calm.py", lambda _: True)
+
+        reader.look("mine:Payments", lambda _: True)
+        assert "linearizable: bank: entry" in fails(reader, "--shrink", r"deposit|entry")
+        assert "invalid: 1 seed" in reader.type("--plan")
+        reader.look("history.edn", lambda _: True)
