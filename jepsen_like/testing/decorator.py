@@ -144,7 +144,7 @@ class _Search:
                 "The seed did not fail again. The test may keep state between seeds, for example in a fixture."
             ]
         if small.plan == trial.plan:
-            return [f"no smaller plan than its {count(len(trial.plan), 'fault')} was found"]
+            return [f"no smaller plan of faults was found with shrink_s={self._shrink_s:g}"]
         plan_file = self._path(trial, "-small.json")
         write_file(plan_file, dump_plan(small.plan).encode())
         head = f"shrunk from {count(len(trial.plan), 'fault')} to {len(small.plan)}"
