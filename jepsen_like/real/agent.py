@@ -15,6 +15,7 @@ The agent writes to the journal, with its node's name in front of each record:
     "event", time, kind, detail, damaged            the node is "ready", or has "failed", "refused" or "stopped"
     "status", fields                                a `Status`, ten times a second
     "acknowledged", key                             a background write has succeeded
+    "goal", event                                   the application has reached a goal, or broken one
 """
 
 import asyncio
@@ -29,16 +30,19 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from quorate.consensus import Put, RaftStore, StoreError
 from quorate.core import ConfigError, DataDirError, QuorateError
+from quorate.jepsen_like.goals import collecting
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.runs.runner import told
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node
 
+from .hosts.clocks import repair_sleep
 from .hosts.disks import allow_tracing
 from .journal import JournalWriter
 from .layout import Layout, RealContext, wall_offset_s
@@ -147,6 +151,10 @@ class Agent:
 
     async def run(self) -> int:
         """Serve until SIGTERM, or until the node or the program fails. Returns the exit code."""
+        with collecting(partial(self._context.write, "goal")):
+            return await self._serve()
+
+    async def _serve(self) -> int:
         context, terminated = self._context, asyncio.Event()
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, terminated.set)
@@ -329,6 +337,7 @@ def main(text: str) -> int:
     layout, setup = Layout(**layout_fields), Setup(**setup_fields)
     sys.path[:] = setup.path
     allow_tracing()
+    repair_sleep()
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(layout.origin_s))
     logging.basicConfig(level=logging.INFO, handlers=[handler])

@@ -20,6 +20,7 @@ from typing import Any, Self, TypeVar
 
 import quorate
 from quorate.core import ConfigError
+from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.record import LeaderRecord
 from quorate.jepsen_like.simulation import SimEvent
@@ -92,6 +93,7 @@ class RealCluster:
         """Whether the agents write keys in the background."""
         self.machines: dict[str, Machine] = {}
         self.findings: list[str] = []
+        self.goals = Goals(declared(type(self.workload), *self.workload.exports))
         self.swept: list[str] = []
         self.leaders: list[LeaderRecord] = []
         self.acknowledged: list[str] = []  # the keys of the agents' background writes
@@ -248,6 +250,8 @@ class RealCluster:
                 getattr(self.workload, method)(self.context, *args)
             case ["ask", id_, method, args]:
                 machine.send("answer", id_, getattr(self.workload, method)(self.context, *args))
+            case ["goal", event]:
+                self.goals.add(event)
             case ["acknowledged", key]:
                 self.acknowledged.append(key)
             case _:

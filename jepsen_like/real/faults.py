@@ -103,6 +103,8 @@ class Limits:
             return "only the simulation has it"
         if {name, kind.group} & {*self._fatal}:
             return f"the workload {spec.workload} cannot survive it"
+        if kind.group == "clock" and runs_a_program(spec) and "clock" not in spec.faults:
+            return "libfaketime does not suit every program, so name the group to have it"
         if spec.nodes < kind.min_nodes:
             return f"it needs {kind.min_nodes} nodes"
         if "own-nodes" in WAYS[name].needs and spec.nodes - spec.spares < 3:
@@ -142,7 +144,10 @@ def choose(spec: RealSpec) -> Choice:
             raise PlanError(f"the fault {word} is not available: {reasons[kind]}")
     if not kinds:
         raise PlanError(f"none of the faults {spec.faults!r} is available")
-    required = [*(ALL_KINDS[kind].group for kind in kinds), *(word for word in words if word in kinds)]
+    required = [
+        *(ALL_KINDS[kind].group for kind in kinds),
+        *(kind for kind in kinds if spec.each_kind or kind in words),
+    ]
     left_out = [(kind, reason) for kind, reason in reasons.items() if reason and kind in WAYS]
     return Choice(kinds, tuple(dict.fromkeys(required)), tuple(left_out))
 

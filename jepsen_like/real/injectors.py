@@ -278,7 +278,7 @@ async def wall_clock(strike: Strike) -> None:
         if status.at_s > max(seen_s, strike.began_s):
             seen_s = status.at_s
             strike.evidence += abs(status.wall_s - wall_offset_s() - fault.amount) < abs(fault.amount) / 4
-        strike.detail = f"the node read the wrong time in {strike.evidence} checks"
+        strike.detail = f"its agent read the wrong time in {strike.evidence} checks"
         wrong = not (strobe and wrong)
         clock.set(fault.amount if wrong else 0.0)
 

@@ -165,6 +165,8 @@ class RealRun:
             ]
             if errors := cluster.context.surprises:
                 verdicts.append(judge("errors", errors, 1, "undocumented errors"))
+        if cluster.goals:
+            verdicts.append(cluster.goals.verdict())
         if cluster.findings:
             verdicts.append(judge("nodes", cluster.findings, 1, "events that no fault explains"))
         injected = Counter(fault.kind for fault in faults)

@@ -18,6 +18,7 @@ class RealSpec:
 
     The seed decides the plans of faults and operations, but not what the processes make of them. The last `spares` of the
     nodes have no vote at first. `node_command` is a program to run on each machine, and `ready` its readiness probe.
+    The run lasts until each group of faults has had its turn, or with `each_kind` each kind.
     """
 
     workload: str = "registry"
@@ -31,6 +32,7 @@ class RealSpec:
     spares: int = 0
     node_command: str = ""
     ready: str = ""
+    each_kind: bool = False
 
     def __post_init__(self) -> None:
         if find_workload(self.workload).simulated_only:
@@ -66,7 +68,7 @@ class RealSpec:
             if place < 6 or value != field.default:
                 option = "--" + field.name.removesuffix("_s").replace("_", "-")
                 text = f"{value:g}" if isinstance(value, float) else str(value)
-                parts += [f"{option}={text}"] if text.startswith("-") else [option, text]
+                parts += [option] if value is True else [option, text]
         return shlex.join(parts)
 
 

@@ -240,6 +240,9 @@ def run(
             metavar="KINDS",
         ),
     ] = "all",
+    each_kind: Annotated[
+        bool, typer.Option("--each-kind", help="Go on until each selected kind of fault has had its turn.")
+    ] = False,
     network: Annotated[
         str,
         typer.Option(
@@ -290,7 +293,9 @@ def run(
     from .run.command import run_real
 
     load_all("--workload", [workload] if ":" in workload else [])
-    spec = RealSpec(workload, nodes, seed, faults, time_s, network, rate, preset, spares, node_command, ready)
+    spec = RealSpec(
+        workload, nodes, seed, faults, time_s, network, rate, preset, spares, node_command, ready, each_kind
+    )
     raise typer.Exit(run_real(spec, report, junit, as_json=json))
 
 
