@@ -5,13 +5,16 @@ BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-WORKLOADS ?= registry groups singletons entities jobs partitioned durable register messages memory
+WORKLOADS ?= registry groups singletons handoff entities jobs partitioned durable register store messages memory
 SEEDS ?= 1..100
 SECONDS ?= 600
+REAL_WORKLOADS ?= registry singletons handoff groups messages store
+NETWORKS ?= proxy netns
+REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint docs bench sim fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint docs bench sim jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -69,6 +72,18 @@ sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 
 	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
 	@$(BIN)/python -m tests.consensus.raft.sweep
 	@$(BIN)/python -m tests.consensus.engines.raft.chaos --seeds 400
+
+jepsen: $(READY) ## for every night: real processes under all faults, on both networks, and the controls; 80 minutes
+	@failed=0; for workload in $(REAL_WORKLOADS); do for network in $(NETWORKS); do \
+	  $(REAL) --workload $$workload --network $$network --time 300 --each-kind --report build/jepsen/$$workload-$$network || failed=1; \
+	done; done; \
+	$(REAL) --workload store --spares 2 --faults voter,kill,partition --each-kind --report build/jepsen/voters || failed=1; \
+	$(BIN)/python -m tests.jepsen_like.real.controls || failed=1; exit $$failed
+
+jepsen-ci: $(READY) ## real processes under faults, in five minutes
+	@$(REAL) --workload store --nodes 3 --time 90 --report build/jepsen/ci-store
+	@$(REAL) --workload handoff --nodes 3 --time 60 --faults kill,pause,restart,partition --report build/jepsen/ci-handoff
+	@$(REAL) --workload registry --nodes 3 --time 60 --faults kill,pause,partition,link --network proxy --report build/jepsen/ci-registry
 
 fuzz: $(READY)   ## hostile bytes against a node, for ten minutes; SECONDS=3600 for more, SEED=n to replay
 	@$(BIN)/python -m tests.fuzz --seconds $(SECONDS) $(if $(SEED),--seed $(SEED))

@@ -1,0 +1,171 @@
+"""Whole runs on real processes. The first one is the smoke run of `make test`; `make jepsen` has the long ones."""
+
+import asyncio
+import json
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+
+from quorate.cli import main
+from quorate.jepsen_like.real import injectors
+from quorate.jepsen_like.real.hosts.workspace import is_alive, sweep
+from quorate.jepsen_like.real.networks.backend import HarnessError, Link, Shape
+from quorate.jepsen_like.real.networks.proxy import ProxyNetwork
+from quorate.jepsen_like.real.runner import RealRun
+from quorate.jepsen_like.real.spec import RealSpec
+from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.verdict import Verdict
+
+ROOT = Path(__file__).parents[3]
+PLANTS = "tests.jepsen_like.real.plants"
+QUORATE = [sys.executable, "-m", "quorate"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+def run(workload: str, faults: str, time_s: float = 2.0, **fields: Any) -> RunRecord:
+    async def work() -> RunRecord:
+        return await RealRun(RealSpec(workload, **{"nodes": 3} | fields, faults=faults, time_s=time_s)).run()
+
+    return asyncio.run(work())
+
+
+def told(record: RunRecord) -> str:
+    return "\n".join([*map(str, record.verdicts), *map(str, record.faults)])
+
+
+def verdict(record: RunRecord, checker: str) -> Verdict:
+    (found,) = [one for one in record.verdicts if one.checker == checker]
+    return found
+
+
+def test_singletons_survive_a_kill_and_a_partition(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = f"--workload singletons --nodes 3 --time 3 --faults kill-one,partition-one --report {tmp_path}"
+    code = main(["jepsen", "run", *options.split()])
+    said = capsys.readouterr().out
+    assert code == 0, said
+    assert said.splitlines()[-1].startswith("valid: ")
+    faults = json.loads((tmp_path / "results.json").read_text())["faults"]
+    assert {fault["kind"] for fault in faults if fault["evidence"]} == {"kill-one", "partition-one"}
+    assert any("killed by the harness" in log.read_text() for log in tmp_path.glob("n?.log"))
+    assert main(["jepsen", "report", str(tmp_path / "history.jsonl"), "--out", str(tmp_path / "again")]) == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("workload", "faults", "network"),
+    [
+        ("registry", "pause-leader,link-reset", "proxy"),
+        ("handoff", "restart-drain,link-latency", "auto"),
+        ("groups", "directory-lost,partition-one-way", "proxy"),
+        ("messages", "rot-cut,partition-bridge", "auto"),
+    ],
+)
+def test_each_workload_is_valid(workload: str, faults: str, network: str) -> None:
+    record = run(workload, faults, network=network)
+    assert record.outcome == "valid", told(record)
+    assert {fault.kind for fault in record.faults} == {*faults.split(",")}
+
+
+@pytest.mark.long
+def test_stale_reads_are_convicted() -> None:
+    record = run(f"{PLANTS}:StaleReads", "partition-one", 10.0, rate=60.0)
+    assert verdict(record, "linearizable").outcome == "invalid", told(record)
+    assert record.windows
+
+
+@pytest.mark.long
+def test_a_lost_write_and_an_unexplained_exit_are_convicted() -> None:
+    record = run(f"{PLANTS}:Destructive", "none")
+    assert "was acknowledged, and is lost" in verdict(record, "writes").problems[0]
+    assert re.match("n2 failed .* exited with code 7", verdict(record, "nodes").problems[0])
+
+
+@pytest.mark.long
+def test_a_fault_without_an_effect_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def do_nothing(self: ProxyNetwork, shapes: Mapping[Link, Shape]) -> None:
+        pass
+
+    monkeypatch.setattr(ProxyNetwork, "shape", do_nothing)
+    monkeypatch.setattr(injectors, "PATIENCE_S", 0.5)
+    record = run("store", "partition-one", 1.0, network="proxy")
+    assert record.outcome == "unknown", told(record)
+    assert "left no evidence" in verdict(record, "evidence").summary
+
+
+@pytest.mark.long
+def test_the_documented_command_runs_a_program_as_the_nodes() -> None:
+    (line,) = re.findall(r'--node-command "(.*)"', (ROOT / "docs/real-runs.md").read_text())
+    record = run("store", "kill-leader,partition-one", node_command=f"{sys.executable} -m {line}")
+    assert record.outcome == "valid", told(record)
+    assert record.leaders
+    assert " is up; " in record.logs["n1"]
+
+
+@pytest.mark.long
+def test_clients_without_a_node_reach_a_program_that_a_probe_has_found_ready() -> None:
+    record = run(
+        f"{PLANTS}:Pages",
+        "kill-one,partition-one",
+        node_command=f"{sys.executable} -m http.server {{port2}} --bind {{listen_host}} -d {{data_dir}}",
+        ready="http://{listen_host}:{port2}/",
+    )
+    assert record.outcome == "valid", told(record)
+
+
+@pytest.mark.long
+def test_a_program_that_does_not_start_is_an_error_with_its_output() -> None:
+    command = shlex.join([sys.executable, "-c", "raise SystemExit('no licence')"])
+    with pytest.raises(HarnessError, match=r"(?s)n1 did not start: .*exited with code 1.*no licence"):
+        run("store", "none", nodes=1, node_command=command)
+
+
+@contextmanager
+def harness(report: Path) -> Iterator[tuple[subprocess.Popen[str], list[psutil.Process]]]:
+    """Start the command, and yield it with its descendants when it has injected a fault."""
+    options = f"--workload store --nodes 3 --time 100 --faults pause --report {report}".split()
+    with subprocess.Popen(
+        [*QUORATE, "jepsen", "run", *options], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            assert process.stderr is not None
+            next(line for line in process.stderr if re.search(r" [1-9]\d* faults?;", line))
+            yield process, psutil.Process(process.pid).children(recursive=True)
+        finally:
+            process.kill()
+
+
+@pytest.mark.long
+def test_an_interrupted_run_is_unknown_and_leaves_nothing(tmp_path: Path) -> None:
+    with harness(tmp_path) as (process, children):
+        process.send_signal(signal.SIGINT)
+        assert process.wait() == 130
+    assert json.loads((tmp_path / "results.json").read_text())["outcome"] == "unknown"
+    assert len(children) >= 3
+    assert not any(map(is_alive, children))
+
+
+@pytest.mark.long
+def test_the_next_run_removes_what_a_killed_harness_has_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))  # so that no concurrent test removes it first
+    monkeypatch.setattr("tempfile.tempdir", None)
+    with harness(tmp_path / "report") as (process, children):
+        process.kill()
+        process.wait()
+    sweep()
+    while any(map(is_alive, children)):  # the holders of namespaces exit by themselves
+        psutil.wait_procs(children, timeout=0.1)
+    assert not list(tmp_path.glob("quorate-jepsen-*/*"))
