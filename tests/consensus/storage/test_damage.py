@@ -140,23 +140,44 @@ def test_no_damage_of_one_file_makes_a_node_forget_a_promise(
 def test_a_node_that_is_killed_while_it_begins_a_segment_forgets_no_promise() -> None:
     """The second write is confirmed by the sync that seals the first segment."""
 
-    async def main() -> None:
-        for count in range(0, 24, 2):
-            replica = Replica(SimDisk("a"), segment_bytes=1)
-            await replica.open()
-            assert replica.data_dir is not None
-            dir_id = replica.data_dir.dir_id
-            for _ in range(2):
-                await replica.write(bump=True, vote=True, replace=0, terms=[0])
-                replica.start_sync()
-                await turns(2)
-            await turns(count)
-            await replica.killed()
-            assert await broken_promises(replica, cuts) == [], count
-            assert await broken_promises(replica, whole_file) == [], count
-        assert read_log_end(replica.disk, dir_id).number > 1, "the last kill came after the segment was begun"
+    async def main(count: int) -> int:
+        replica = Replica(SimDisk("a"), segment_bytes=1)
+        await replica.open()
+        assert replica.data_dir is not None
+        dir_id = replica.data_dir.dir_id
+        replica.disk.freeze()
+        for _ in range(2):
+            await replica.write(bump=True, vote=True, replace=0, terms=[0])
+            replica.start_sync()
+            await turns(5)
+        replica.disk.thaw()
+        await turns(count)
+        await replica.killed()
+        assert await broken_promises(replica, cuts) == [], count
+        assert await broken_promises(replica, whole_file) == [], count
+        return read_log_end(replica.disk, dir_id).number
 
-    run(main())
+    assert {run(main(count)) for count in range(16)} == {1, 2}
+
+
+def test_a_loss_of_power_right_after_a_sync_does_not_stop_the_node() -> None:
+    """The mark of that sync must not cover what was written while it was running."""
+
+    async def main(seed: int) -> None:
+        replica = Replica(SimDisk("a"), segment_bytes=1 << 20, seed=seed)
+        await replica.open()
+        await replica.write(bump=True, vote=True, replace=0, terms=[0])
+        replica.disk.freeze()
+        replica.start_sync()
+        await turns(5)
+        await replica.write(bump=True, vote=True, replace=0, terms=[0])
+        replica.disk.thaw()
+        await replica.settle()
+        await replica.lose_power(out_of_order=seed % 2 == 1)
+        await replica.open()  # checks that the recovered state is legal
+
+    for seed in range(20):
+        run(main(seed))
 
 
 @pytest.mark.parametrize("tail", [bytes(100), b"garbage" * 20])
