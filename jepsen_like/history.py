@@ -33,6 +33,8 @@ OpType = Literal["invoke", "ok", "fail", "info"]
 Completion = Literal["ok", "fail", "info"]
 Process = int | str
 
+HEADER = '{"run":'  # begins the optional first line of a file, which describes the run: see `kept.py`
+
 _NS = 1_000_000_000
 _encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
@@ -238,10 +240,10 @@ class History:
 
     @classmethod
     def parse(cls, lines: Iterable[str]) -> "History":
-        """Parse the lines of a history. Empty lines are skipped. Raises `HistoryError`."""
+        """Parse the lines of a history. Empty lines and a header are skipped. Raises `HistoryError`."""
         history = cls()
         for number, line in enumerate(lines, start=1):
-            if not line.strip():
+            if not line.strip() or (number == 1 and line.startswith(HEADER)):
                 continue
             op = _parse_op(line, number)
             if op.index != len(history):

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .history import History
+from .history import History, Process
 from .verdict import Outcome, Verdict
 
 SIMULATION = "simulation"
@@ -43,16 +43,36 @@ class LeaderRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class Delivery:
+    """`size` bytes from the node `source` arrived at the node `target`."""
+
+    time_ns: int
+    source: str
+    target: str
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """An order that was tried. `steps` are operations, by the index of their invocation. `why` the last one cannot follow."""
+
+    steps: tuple[int, ...]
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
 class Window:
     """The smallest part of a history that cannot be explained: the entries of `key`, by index.
 
     `culprit` is the index of the first completion that fits no order. `why` says in one line what was expected.
+    `candidates` are orders of the window's operations, each up to the step at which it fails. The list may be incomplete.
     """
 
     key: str | None
     indices: tuple[int, ...]
     culprit: int
     why: str
+    candidates: tuple[Candidate, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +81,10 @@ class RunRecord:
 
     `where` says in a few words what ran the nodes: "simulation", or "real processes, netns". `command` is a command line,
     or "". It repeats a simulated run exactly. Of any other run it repeats only the plan.
+
+    `homes` has the node that each client process used, where that is known. `deliveries` is the traffic between the nodes
+    during the failing windows, or None if it was not observed. `carried` names the checkers whose verdicts were copied from
+    the original run when a kept history was judged again.
     """
 
     workload: str
@@ -77,6 +101,9 @@ class RunRecord:
     figures: dict[str, Any] = field(default_factory=dict)
     logs: Mapping[str, str] = field(default_factory=dict)
     where: str = SIMULATION
+    homes: Mapping[Process, str] = field(default_factory=dict)
+    deliveries: tuple[Delivery, ...] | None = None
+    carried: tuple[str, ...] = ()
 
     @property
     def outcome(self) -> Outcome:

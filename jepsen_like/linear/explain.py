@@ -8,15 +8,19 @@ The *window* is the culprit and the fewest other operations that still rule it o
 excused operation may have taken effect in its time, or not at all. The window is minimal: with one more operation excused
 there is an order. So a stale read is shown with the write that it missed, and not with the hundred writes before.
 
-Both are searched for within a budget of steps. If it runs out, the culprit may be later and the window larger than
+The *candidates* are the orders of the window's operations, each up to the first step that real time or the model rules
+out. Excused operations may take effect between the steps.
+
+All three are searched for within a budget of steps. If it runs out, the culprit may be later and the window larger than
 necessary, but the window still has no order. Pure.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import cast
 
-from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.record import Candidate, Window
 
 from .models import ABSENT, Effect, Model, Refusal, State
 from .operations import Operation
@@ -25,6 +29,9 @@ from .search import Search
 SHOWN = 3  # possible states that the line lists
 SHARES = 8
 LEAST_SHARE = 1_000
+CANDIDATES_LIMIT = 12
+ORDERED_LIMIT = 8  # operations; a larger window has no candidates
+PERMUTED_LIMIT = 3  # operations; in a larger window, orders that contradict real time are not listed
 
 
 class Budget:
@@ -62,7 +69,10 @@ def explain(key: str | None, operations: Sequence[Operation], model: Model, *, m
             why = f"{culprit.effect.text} cannot be linearized, whatever else took effect"
     entries = {operation.invoked for operation in kept}
     entries |= {operation.completed for operation in kept if operation.completed is not None}
-    return Window(key, tuple(sorted(entries)), until, why)
+    candidates = (
+        _candidates([], kept, _excused(cut, kept), model, budget) if len(kept) <= ORDERED_LIMIT else ()
+    )
+    return Window(key, tuple(sorted(entries)), until, why, tuple(islice(candidates, CANDIDATES_LIMIT)))
 
 
 def _cut(operations: Sequence[Operation], until: int) -> list[Operation]:
@@ -153,11 +163,15 @@ def _expectation(cut: Sequence[Operation], culprit: Operation, model: Model, bud
         possible.append(state)
     if not possible:
         return None
+    return _only(culprit, possible, model)
+
+
+def _only(operation: Operation, possible: Sequence[State], model: Model) -> str:
     shown = sorted(model.show(state) for state in possible[:SHOWN])
     if len(possible) > SHOWN:
         shown.append("others")
     options = shown[0] if len(shown) == 1 else f"{', '.join(shown[:-1])} or {shown[-1]}"
-    return f"{culprit.effect.text}, but {model.noun} can only be {options} here"
+    return f"{operation.effect.text}, but {model.noun} can only be {options} here"
 
 
 def _beside_a_probe(operation: Operation) -> Operation:
@@ -174,3 +188,77 @@ def _beside_a_probe(operation: Operation) -> Operation:
 def _probe(known: frozenset[State]) -> Effect:
     """Return an effect that records the state, unless it is in `known`."""
     return Effect("probe", lambda state: Refusal.NOW if state[0] in known else (state[0], state[0]), "probe")
+
+
+# -- candidate orders ----------------------------------------------------------------------------------------
+
+
+def _excused(cut: Sequence[Operation], kept: Sequence[Operation]) -> list[Operation]:
+    """Return the operations outside the window that may have changed the state."""
+    inside = {id(operation) for operation in kept}
+    return [
+        _beside_a_probe(operation if operation.completed is None else replace(operation, excused=True))
+        for operation in cut
+        if id(operation) not in inside and not operation.effect.reads
+    ]
+
+
+def _candidates(
+    placed: list[Operation], rest: Sequence[Operation], excused: list[Operation], model: Model, budget: Budget
+) -> Iterator[Candidate]:
+    """Yield the orders that begin with `placed`, which is possible. Leaves out those that the budget cannot decide."""
+    for operation in sorted(rest, key=lambda one: one.invoked):
+        order = [*placed, operation]
+        steps = tuple(one.invoked for one in order)
+        later = [one for one in rest if one is not operation]
+        missed = [one for one in later if one.completed is not None and one.completed < operation.invoked]
+        if missed:
+            if len(placed) + len(rest) <= PERMUTED_LIMIT:
+                yield Candidate(
+                    steps,
+                    f"{operation.effect.text} began (entry {operation.invoked}) only after "
+                    f"{missed[0].effect.text} had completed (entry {missed[0].completed})",
+                )
+            continue
+        match _in_order(order, excused, model, budget).outcome:
+            case "valid":
+                yield from _candidates(order, later, excused, model, budget)
+            case "invalid":
+                yield Candidate(steps, _refusal(placed, operation, excused, model, budget))
+            case _:
+                return
+
+
+def _refusal(
+    placed: list[Operation], operation: Operation, excused: list[Operation], model: Model, budget: Budget
+) -> str:
+    """Say what the object can be after `placed`, where `operation` is impossible."""
+    possible: list[State] = []
+    while len(possible) <= SHOWN:
+        new = Effect("probe", lambda state: Refusal.NOW if state in possible else state, "probe")
+        search = _in_order([*placed, replace(operation, effect=new)], excused, model, budget)
+        if search.outcome == "invalid" and possible:
+            break
+        if search.outcome != "valid":
+            return f"{operation.effect.text} is impossible here"
+        _, (_, state) = cast("tuple[State, tuple[int, State]]", search.final)
+        possible.append(state)
+    return _only(operation, possible, model)
+
+
+def _in_order(order: list[Operation], excused: list[Operation], model: Model, budget: Budget) -> Search:
+    """Search with the operations of `order` forced into that order."""
+    turns = [_in_turn(operation, turn) for turn, operation in enumerate(order)]
+    operations = sorted([*excused, *turns], key=lambda operation: operation.invoked)
+    return budget.search(operations, (model.initial, (0, ABSENT)))
+
+
+def _in_turn(operation: Operation, turn: int) -> Operation:
+    """Return the operation for states that also carry the next turn, and the state in which the last turn was taken."""
+    effect = operation.effect
+
+    def step(state: tuple[State, tuple[int, State]]) -> State:
+        after = effect.step(state[0]) if state[1][0] == turn else Refusal.NOW
+        return Refusal.NOW if isinstance(after, Refusal) else (after, (turn + 1, state[0]))
+
+    return replace(operation, effect=Effect(("turn", turn), step, effect.text, resets=effect.resets))

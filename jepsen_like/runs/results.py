@@ -5,6 +5,7 @@ from typing import Any, Literal
 
 from quorate.jepsen_like.goals import GoalEvent
 from quorate.jepsen_like.history import History
+from quorate.jepsen_like.kept import from_json
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 from quorate.jepsen_like.report import RunSummary, document, summarise
 from quorate.jepsen_like.verdict import Outcome, Verdict, judge
@@ -25,7 +26,7 @@ class Keep:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The result of one run. `history` holds its JSON lines and `page` its HTML report. Each is "" if it was not kept.
+    """The result of one run. `history` holds its kept history (see `kept.py`) and `page` its HTML report. Each is "" if it was not kept.
 
     The summary has the figure `wall_s`, the seconds of real time that the run took. All else follows from the spec.
     """
@@ -75,13 +76,9 @@ def summary_from_json(found: dict[str, Any]) -> RunSummary:
         nodes=tuple(found["nodes"]),
         time_s=found["time_s"],
         outcome=found["outcome"],
-        verdicts=tuple(
-            Verdict(**verdict | {"problems": tuple(verdict["problems"])}) for verdict in found["verdicts"]
-        ),
-        faults=tuple(FaultRecord(**fault | {"nodes": tuple(fault["nodes"])}) for fault in found["faults"]),
-        windows=tuple(
-            Window(**window | {"indices": tuple(window["indices"])}) for window in found["windows"]
-        ),
+        verdicts=tuple(from_json(Verdict, verdict) for verdict in found["verdicts"]),
+        faults=tuple(from_json(FaultRecord, fault) for fault in found["faults"]),
+        windows=tuple(from_json(Window, window) for window in found["windows"]),
         operations=found["operations"],
         trace_hash=found["trace_hash"],
         command=found["command"],

@@ -1,6 +1,7 @@
 """A window contains the culprit and only necessary operations, and its line says what was expected."""
 
 from dataclasses import replace
+from itertools import permutations
 from math import inf
 
 import pytest
@@ -8,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.jepsen_like.linear import check_linearizable, explain, find_model, partition
-from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.record import Candidate, Window
 
 from .brute import Deed, deeds_of, has_order, is_linearizable, matters
 from .test_judgement import RULES, TAPES, is_lenient, judged
@@ -78,7 +79,7 @@ def window_of(kind: str, *told: tuple[str, int, str, object], initial: object = 
     entries = [Entry(process, type_, f, value) for type_, process, f, value in told]
     options = {} if initial is None else {"initial": initial}
     (window,) = check_linearizable(history_of(entries), kind, **options).windows  # type: ignore[arg-type]
-    return window
+    return replace(window, candidates=())
 
 
 def test_a_value_that_was_never_there_stands_alone() -> None:
@@ -170,3 +171,35 @@ def test_an_excused_operation_may_still_take_effect_late_in_its_time() -> None:
         initial=5,
     )
     assert window == Window("k", (6, 7, 8, 9), 9, "read 2, but the register can only be 3 here")
+
+
+# -- candidate orders ----------------------------------------------------------------------------------------
+
+
+def test_each_candidate_order_says_why_it_fails() -> None:
+    entries = [
+        Entry(0, "invoke", "write", 1),
+        Entry(0, "ok", "write", 1),
+        Entry(1, "invoke", "cas", [1, 2]),
+        Entry(2, "invoke", "cas", [1, 3]),
+        Entry(1, "ok", "cas", [1, 2]),
+        Entry(2, "ok", "cas", [1, 3]),
+    ]
+    (window,) = check_linearizable(history_of(entries), "cas-register").windows
+    assert window.candidates == (
+        Candidate((2, 3), "cas 1 to 3, but the register can only be 2 here"),
+        Candidate((3, 2), "cas 1 to 2, but the register can only be 3 here"),
+    )
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@settings(max_examples=100)
+@given(data=TAPES)
+def test_every_order_of_a_small_window_begins_with_exactly_one_candidate(kind: str, data: bytes) -> None:
+    tape = Tape(data)
+    entries = mutant(kind, good(kind, tape, "jepsen", wide=4), tape)
+    for window in judged(kind, entries, "jepsen").windows:
+        invoked = [index for index in window.indices if entries[index].type == "invoke"]
+        if len(invoked) <= 3:
+            for order in permutations(invoked):
+                assert sum(order[: len(one.steps)] == one.steps for one in window.candidates) == 1
