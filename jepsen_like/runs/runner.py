@@ -433,6 +433,7 @@ def _judged(this: _Run, spec: RunSpec) -> RunRecord:
         faults=nemesis.records if nemesis is not None else (),
         leaders=tuple(this.leaders),
         windows=tuple(windows),
+        homes=context.homes if context is not None else {},
         trace_hash=this.trace_hash,
         command=spec.command(),
         figures=this.figures if this.lines is None else this.figures | {"trace": this.lines},

@@ -162,6 +162,7 @@ async def _client(context: RunContext, workload: Workload, number: int, ops: Seq
             return
         if wait_s < -LATE_S or not context.ready(node):
             continue
+        context.homes[process] = node
         try:
             certain = await context.on(node, workload._perform, process, op.as_json())
         except (NodeDied, NodeIsDown):

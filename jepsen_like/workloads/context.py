@@ -37,6 +37,7 @@ class RunContext:
         self.seed = seed
         self.stream = Stream(seed, "workload")
         self.started_s = 0.0
+        self.homes: dict[Process, str] = {}  # the node of each client
         self.over = False  # clients begin no more operations
         self._history = History() if history is None else history
 
