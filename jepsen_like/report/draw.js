@@ -1,9 +1,9 @@
 // Colours, canvases and the time scale, which all tracks share.
 const NODE_COLOURS = ['#6078c8', '#4e9a6b', '#9b6bc3', '#c07a3e', '#3f97b8', '#b8587f', '#8a8d3a', '#857468'];
-const FAULT_COLOURS = ['#8a63c9', '#c9633f', '#3f7fc9', '#b8952f', '#4f9d69', '#c94f86', '#66788a', '#2f9d9d'];
+const FAULT_COLOURS = ['#8a63c9', '#c9633f', '#3f7fc9', '#b8952f', '#4f9d69', '#c94f86', '#66788a', '#2f9d9d', '#8f6f4f', '#7f9a35', '#5560c0', '#a8508f'];
 const F_COLOURS = ['#4c78c8', '#d0803c', '#5aa469', '#a56bc0', '#c45a6b', '#3f9aa8', '#8a8d3a', '#7a8894'];
-const kinds = [...new Set(run.faults.map((fault) => fault.kind))];
-const faultColour = (fault) => FAULT_COLOURS[kinds.indexOf(fault.kind) % FAULT_COLOURS.length];
+const groups = [...new Set(run.faults.map((fault) => fault.group))];
+const faultColour = (fault) => FAULT_COLOURS[groups.indexOf(fault.group) % FAULT_COLOURS.length];
 const fColour = (f) => F_COLOURS[f % F_COLOURS.length];
 const nodeColour = (node) => {
   const place = run.nodes.indexOf(node);
@@ -58,7 +58,7 @@ function backdrop(g, height) {
   g.beginPath(); g.rect(gutter, 0, plotWidth() + RIGHT, height); g.clip();
   for (const fault of run.faults) {
     if (fault.from > view.to || ends(fault) < view.from) continue;
-    g.globalAlpha = fault.evidence ? 0.075 : 0.03;
+    g.globalAlpha = fault.evidence ? 0.065 : 0.03;
     g.fillStyle = faultColour(fault);
     const left = x(fault.from);
     g.fillRect(left, 0, Math.max(x(ends(fault)) - left, 1), height);
@@ -128,4 +128,26 @@ function hatched(g, fill) {
 
 function plotClip(g, height) {
   g.beginPath(); g.rect(gutter, 0, plotWidth() + RIGHT, height); g.clip();
+}
+
+// Thousands of tiny marks are set as pixels, which is many times faster than drawing each of them.
+const scratch = document.createElement('canvas');
+function bitmap(wide, high) {
+  const image = new ImageData(wide, high);
+  return {
+    pixels: new Uint32Array(image.data.buffer),
+    // Draws the pixels, stretched to this height.
+    onto(g, top, height) {
+      if (scratch.width !== wide || scratch.height !== high) { scratch.width = wide; scratch.height = high; }
+      scratch.getContext('2d', { willReadFrequently: true }).putImageData(image, 0, 0);
+      g.imageSmoothingEnabled = false;
+      g.drawImage(scratch, 0, top, wide, height);
+    },
+  };
+}
+
+// A colour of the form #rrggbb as a pixel of a bitmap.
+function pixelOf(hex, alpha) {
+  const parts = [1, 3, 5].map((at) => parseInt(hex.slice(at, at + 2), 16));
+  return new Uint32Array(Uint8Array.of(...parts, alpha * 255).buffer)[0];
 }

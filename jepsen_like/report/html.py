@@ -10,10 +10,12 @@ import hashlib
 import pkgutil
 from typing import Any
 
-from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.record import SIMULATION, RunRecord
 
+from .excerpts import linked, shown_windows
+from .gaps import Gap, gaps_of
 from .marks import Mark, marks_of, page_data
-from .tables import fault_table, latencies, operation_table, verdict_list
+from .tables import fault_table, gap_table, latencies, log_list, operation_table, verdict_list
 from .text import count, duration, embedded, escape, figure, plain, seconds
 from .window import window_section
 
@@ -24,18 +26,27 @@ SCRIPTS = ("model.js", "draw.js", "tracks.js", "page.js")  # one scope, in this 
 def render(record: RunRecord) -> str:
     """Return the whole page. Its data is ASCII, its text UTF-8. The same record gives the same page."""
     marks = marks_of(record.history)
+    windows, gaps = shown_windows(record), gaps_of(marks)
+    data = page_data(record, marks, windows)
+    data["gaps"] = [[gap.key and plain(gap.key), gap.from_ns, gap.until_ns, gap.tried] for gap in gaps]
     seed = "" if record.seed is None else f"seed {record.seed} · "
+    verdicts = (
+        f'<section id="verdicts"><h2>Verdicts</h2>{verdict_list(record.verdicts, record.carried)}</section>'
+    )
     body = "\n".join(
         (
-            _masthead(record, marks),
-            *(window_section(record, window, marks) for window in record.windows),
-            f"<section><h2>Verdicts</h2>{verdict_list(record.verdicts)}</section>",
-            _timeline(marks),
-            f"<section><h2>Faults</h2>{fault_table(record.faults)}</section>",
-            f"<section><h2>Operations</h2>{operation_table(marks)}</section>",
+            _masthead(record, marks, gaps),
+            *(window_section(record, window, marks, first=not n) for n, window in enumerate(windows)),
+            *((_timeline(marks), verdicts) if record.outcome == "valid" else (verdicts, _timeline(marks))),
+            f'<section id="gaps"><h2>Availability</h2>{gap_table(gaps, record.faults)}</section>'
+            if marks
+            else "",
+            f'<section id="faults"><h2>Faults</h2>{fault_table(record.faults)}</section>',
+            f'<section id="operations"><h2>Operations</h2>{operation_table(marks)}</section>',
+            _logs(record),
             _figures(record.figures),
             _foot(record),
-            f'<script type="application/json" id="run">{embedded(page_data(record, marks))}</script>',
+            f'<script type="application/json" id="run">{embedded(data)}</script>',
         )
     )
     title = f"{record.outcome}: {seed}{plain(record.workload)}"
@@ -72,37 +83,59 @@ def _hash(text: str) -> str:
     return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode('utf-8')).digest()).decode('ascii')}'"
 
 
-def _masthead(record: RunRecord, marks: list[Mark]) -> str:
-    told = [verdict.checker for verdict in record.verdicts if verdict.outcome == record.outcome]
-    of = (
-        f"{', '.join(told)} ({len(told)} of {count(len(record.verdicts), 'checker')})"
-        if told
-        else "no checker was run"
-    )
-    seed = "no seed" if record.seed is None else f"seed {record.seed}"
+def _masthead(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> str:
+    about = [] if record.seed is None else [f"seed {record.seed}"]
+    about += [record.where] if record.where else []
     tiles = "".join(
         f"<div><dt>{name}</dt><dd>{value}{f'<small>{note}</small>' if note else ''}</dd></div>"
-        for name, value, note in _tiles(record, marks)
+        for name, value, note in _tiles(record, marks, gaps)
     )
+    places = {
+        "timeline": marks and "Timeline",
+        "verdicts": "Verdicts",
+        "gaps": marks and "Availability",
+        "faults": "Faults",
+        "operations": "Operations",
+        "logs": record.logs and "Logs",
+    }
+    links = "".join(f'<a href="#{place}">{name}</a>' for place, name in places.items() if name)
     return f"""<header class="masthead {record.outcome}">
-<p class="brand">quorate <span>run report</span></p>
+<div class="top"><p class="brand">quorate <span>run report</span></p><nav>{links}</nav></div>
 <div class="headline"><span class="badge big">{record.outcome}</span>
-<h1>{escape(record.workload)} <span>{seed}</span></h1><p>{escape(of)}</p></div>
-{_command(record.command)}
+<h1>{escape(record.workload)} <span>{escape(" · ".join(about))}</span></h1></div>
+<p class="reason">{_reason(record)}</p>
+{_command(record)}
 <dl class="tiles">{tiles}</dl>
 </header>"""
 
 
-def _command(command: str) -> str:
-    if not command:
-        return '<p class="command none">There is no command that runs exactly this again.</p>'
+def _reason(record: RunRecord) -> str:
+    """Return why the run has its outcome, as markup."""
+    told = [verdict for verdict in record.verdicts if verdict.outcome == record.outcome]
+    if not told:
+        return "This run proves nothing: no checker was run."
+    if record.outcome == "valid":
+        return f"Every checker passed: {escape(', '.join(verdict.checker for verdict in told))}."
+    first, *others = told
+    also = (
+        f" <small>Also {record.outcome}: {escape(', '.join(v.checker for v in others))}.</small>"
+        if others
+        else ""
+    )
+    return f"<strong>{escape(first.checker)}:</strong> {linked((first.problems or (first.summary,))[0], first)}{also}"
+
+
+def _command(record: RunRecord) -> str:
+    if not record.command:
+        return '<p class="command none">There is no command that repeats this run.</p>'
+    repeats = "replay exactly" if record.where == SIMULATION else "same plan, other timing"
     return (
-        f'<div class="command"><span>replay</span><code id="command">{escape(command)}</code>'
+        f'<div class="command"><span>{repeats}</span><code id="command">{escape(record.command)}</code>'
         '<button type="button" id="copy" hidden>Copy</button></div>'
     )
 
 
-def _tiles(record: RunRecord, marks: list[Mark]) -> list[tuple[str, str, str]]:
+def _tiles(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> list[tuple[str, str, str]]:
     operations = [mark for mark in marks if not mark.note]
     took = [m.until_ns - m.from_ns for m in operations if m.outcome == "ok" and m.until_ns is not None]
     proven = sum(fault.evidence > 0 for fault in record.faults)
@@ -114,10 +147,16 @@ def _tiles(record: RunRecord, marks: list[Mark]) -> list[tuple[str, str, str]]:
     ]
     tiles = [
         ("operations", f"{len(operations):,}", ", ".join(shares)),
-        ("time", seconds(round(record.time_s * 1e9)), "of the run's clock"),
+        ("time", seconds(round(record.time_s * 1e9)), "simulated" if record.where == SIMULATION else ""),
         ("nodes", f"{len(record.nodes)}", f"{count(len(terms), 'term')} with a leader" if terms else ""),
         ("faults", f"{len(record.faults)}", f"{proven} with evidence" if record.faults else ""),
     ]
+    if not record.nodes:  # a history of another tool
+        tiles = tiles[:2]
+    if operations:
+        whole = [gap.ns for gap in gaps if gap.key is None]
+        note = f"{duration(sum(whole))} without service" if whole else ""
+        tiles.append(("longest gap", duration(max(whole)) if whole else "none", note))
     if took:
         p50, p99, _ = latencies(took)
         tiles.append(("latency of ok", duration(p50), f"p50; p99 {duration(p99)}"))
@@ -136,13 +175,23 @@ placeholder="process, key, f or value"></label>
 title="zoom out (-)">&minus;</button><button type="button" id="all" title="show all (0)">All</button></span>
 </div>
 <div class="legend" id="legend"></div>
+<p class="selected" id="selected" aria-live="polite"></p>
 <noscript><p class="empty">The timeline is drawn by a script, which this browser does not run.</p></noscript>
 <div class="tracks" id="tracks"></div>
 <p class="hint"><kbd>wheel</kbd> zoom <kbd>drag</kbd> choose a span <kbd>shift drag</kbd> or <kbd>&larr;</kbd><kbd>&rarr;</kbd>
-move <kbd>+</kbd><kbd>&minus;</kbd> zoom <kbd>0</kbd> all <kbd>/</kbd> find <kbd>click</kbd> keep the details
+move <kbd>+</kbd><kbd>&minus;</kbd> zoom <kbd>0</kbd> all <kbd>/</kbd> find <kbd>enter</kbd> next
+match <kbd>w</kbd> failing window <kbd>click</kbd> keep the details
 <kbd>esc</kbd> let go</p>
 <p class="details" id="visible"></p>
 </section>"""
+
+
+def _logs(record: RunRecord) -> str:
+    if not record.logs:
+        return ""
+    return f"""<section id="logs"><div class="bar"><h2>Logs</h2>
+<label class="find"><span>Find</span><input id="grep" type="search" autocomplete="off" spellcheck="false"
+placeholder="text in any log"></label></div>{log_list(record.logs)}</section>"""
 
 
 def _figures(figures: dict[str, Any]) -> str:

@@ -4,6 +4,7 @@ Invalid runs come first, then unknown ones, then valid ones.
 """
 
 from collections.abc import Sequence
+from urllib.parse import quote
 
 from .html import page
 from .summary import RunSummary
@@ -46,10 +47,10 @@ def index_page(runs: Sequence[RunSummary], links: Sequence[str | None]) -> str:
 
 
 def _square(run: RunSummary, link: str | None) -> str:
-    title = escape(f"{_seed(run)}: {run.outcome}")
+    title = escape(f"{_seed(run, link)}: {run.outcome}")
     if link is None:
         return f'<span class="{run.outcome}" title="{title}"></span>'
-    return f'<a class="{run.outcome}" href="{escape(link)}" title="{title}" aria-label="{title}"></a>'
+    return f'<a class="{run.outcome}" href="{_address(link)}" title="{title}" aria-label="{title}"></a>'
 
 
 def _table(listed: Sequence[tuple[RunSummary, str | None]]) -> str:
@@ -60,8 +61,8 @@ def _table(listed: Sequence[tuple[RunSummary, str | None]]) -> str:
     heads = "".join(f'<th class="n">{escape(name)}</th>' for name in columns)
     rows = []
     for run, link in sorted(listed, key=lambda pair: _RANK[pair[0].outcome]):
-        seed = escape(_seed(run))
-        name = seed if link is None else f'<a href="{escape(link)}">{seed}</a>'
+        seed = escape(_seed(run, link))
+        name = seed if link is None else f'<a href="{_address(link)}">{seed}</a>'
         proven = sum(fault.evidence > 0 for fault in run.faults)
         faults = f"{proven} / {len(run.faults)}"
         cells = "".join(
@@ -81,5 +82,9 @@ def _table(listed: Sequence[tuple[RunSummary, str | None]]) -> str:
     )
 
 
-def _seed(run: RunSummary) -> str:
-    return "no seed" if run.seed is None else f"seed {run.seed}"
+def _seed(run: RunSummary, link: str | None) -> str:
+    return (link or "no seed").removesuffix(".html") if run.seed is None else f"seed {run.seed}"
+
+
+def _address(link: str) -> str:
+    return quote(link, errors="replace")

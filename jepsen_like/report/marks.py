@@ -3,8 +3,8 @@
 Every entry of the history belongs to a mark. `page_data` returns a run in the form that the page's script reads.
 """
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, Generic, Literal, TypeVar
 
@@ -142,6 +142,23 @@ def claims_of(history: History) -> tuple[dict[str, list[Interval]], str]:
         return {}, str(error)
 
 
+def effects_of(history: History) -> dict[str, list[Interval]]:
+    """Return, for each name and each of its fences and owners, the time from the first accepted "effect" to the last."""
+    found: dict[str, dict[tuple[int, str], Interval]] = {}
+    for op in history.notes("effect"):
+        match op.value:
+            case {"fence": int(fence), "owner": str(owner)} if op.key is not None and op.type == "ok":
+                seen = found.setdefault(op.key, {})
+                first = seen.get((fence, owner)) or Interval(op.key, fence, owner, op.time_ns, op.time_ns)
+                seen[fence, owner] = replace(first, until_ns=op.time_ns)
+    return {key: list(seen.values()) for key, seen in found.items()}
+
+
+def group_of(kind: str) -> str:
+    """Return the group of a kind of fault: the part before the first hyphen."""
+    return kind.partition("-")[0]
+
+
 def end_ns(record: RunRecord) -> int:
     """Return the latest time in the record."""
     times = [round(record.time_s * 1e9), 1]
@@ -166,9 +183,10 @@ class _Table(Generic[T]):
         return self.numbers.setdefault(value, len(self.numbers))
 
 
-def page_data(record: RunRecord, marks: list[Mark]) -> dict[str, Any]:
+def page_data(record: RunRecord, marks: list[Mark], windows: Sequence[Window] = ()) -> dict[str, Any]:
     """Return the run as the page's script reads it: times in nanoseconds, strings in tables, marks as columns."""
     claims, claims_error = claims_of(record.history)
+    effects = {key: held for key, held in effects_of(record.history).items() if key not in claims}
     starts = [mark.from_ns for mark in marks] + [fault.from_ns for fault in record.faults]
     return {
         "workload": plain(record.workload),
@@ -176,17 +194,18 @@ def page_data(record: RunRecord, marks: list[Mark]) -> dict[str, Any]:
         "nodes": [plain(node) for node in record.nodes],
         "start": min([0, *starts]),
         "end": end_ns(record),
-        **_mark_data(marks),
+        **_mark_data(record, marks),
         "faults": _fault_data(record.faults),
         "spans": [[plain(s.node), s.state, s.from_ns, s.until_ns] for s in spans_of(record.faults)],
         "reigns": [[plain(r.node), r.term, r.from_ns, r.until_ns] for r in reigns_of(record.leaders)],
-        "claims": [claim for held in claims.values() for claim in _claim_data(held)],
+        "claims": [claim for held in (claims | effects).values() for claim in _claim_data(held)],
+        "by_effects": bool(effects),
         "claims_error": plain(claims_error),
-        "windows": [_window_data(window, marks) for window in record.windows],
+        "windows": [_window_data(window, marks) for window in windows],
     }
 
 
-def _mark_data(marks: list[Mark]) -> dict[str, Any]:
+def _mark_data(record: RunRecord, marks: list[Mark]) -> dict[str, Any]:
     rows = {p: n for n, p in enumerate(sorted({m.first.process for m in marks}, key=process_order))}
     functions, keys, values = _Table[str](), _Table[str](), _Table[str]()
     columns: dict[str, list[int | None]] = {name: [] for name in _COLUMNS}
@@ -210,6 +229,7 @@ def _mark_data(marks: list[Mark]) -> dict[str, Any]:
     return {
         "rows": [plain(str(process)) for process in rows],
         "numbered": [int(isinstance(process, int)) for process in rows],
+        "homes": [plain(record.homes.get(process, "")) for process in rows],
         "fs": [plain(f) for f in functions.numbers],
         "keys": [plain(key) for key in keys.numbers],
         "values": list(values.numbers),
@@ -218,11 +238,10 @@ def _mark_data(marks: list[Mark]) -> dict[str, Any]:
 
 
 def _fault_data(faults: Iterable[FaultRecord]) -> list[dict[str, Any]]:
-    """Return the faults with their lanes. Each kind and set of nodes has a lane, in the order of their first faults."""
-    lanes = _Table[tuple[str, tuple[str, ...]]]()
+    """Return the faults with their groups. The timeline has a row for each group."""
     return [
         {
-            "lane": lanes.number((fault.kind, fault.nodes)),
+            "group": plain(group_of(fault.kind)),
             "kind": plain(fault.kind),
             "nodes": [plain(node) for node in fault.nodes],
             "from": fault.from_ns,
@@ -235,11 +254,15 @@ def _fault_data(faults: Iterable[FaultRecord]) -> list[dict[str, Any]]:
 
 
 def _claim_data(held: list[Interval]) -> list[dict[str, Any]]:
-    """Return the claims on one name. Claims that overlap are put into different lanes."""
+    """Return the claims on one name. Claims that overlap are put into different lanes, and are `shared`."""
     ends: list[float] = []
+    lasts: list[dict[str, Any]] = []  # the last claim of each lane
     data: list[dict[str, Any]] = []
     for claim in sorted(held, key=lambda interval: (interval.from_ns, interval.fence)):
         lane = next((n for n, end in enumerate(ends) if end <= claim.from_ns), len(ends))
+        others = [last for last, end in zip(lasts, ends, strict=True) if end > claim.from_ns]
+        for other in others:
+            other["shared"] = True
         ends[lane : lane + 1] = [claim.until_ns]
         data.append(
             {
@@ -249,8 +272,10 @@ def _claim_data(held: list[Interval]) -> list[dict[str, Any]]:
                 "from": claim.from_ns,
                 "until": None if claim.until_ns == inf else claim.until_ns,
                 "lane": lane,
+                "shared": bool(others),
             }
         )
+        lasts[lane : lane + 1] = [data[-1]]
     return data
 
 

@@ -11,6 +11,10 @@ const SHORTEST = 100;
 
 const operations = marks.note.reduce((sum, note) => sum + (note ? 0 : 1), 0);
 const byTime = Int32Array.from({ length: total }, (_, i) => i).sort((a, b) => marks.from[a] - marks.from[b] || a - b);
+const tooks = Float64Array.from(marks.from, (from, i) => (marks.until[i] ?? from) - from);
+const took = (i) => tooks[i];
+const okByLatency = byTime.filter((i) => !marks.note[i] && marks.outcome[i] === OK).sort((a, b) => took(a) - took(b));
+const okFrom = Float64Array.from(okByLatency, (i) => marks.from[i]);
 const rowMarks = run.rows.map(() => []);
 for (const i of byTime) rowMarks[marks.row[i]].push(i);
 const entryMark = new Map();
@@ -23,13 +27,15 @@ const culprits = new Set(run.windows.map((w) => w.culprit).filter((i) => i !== n
 const windowRows = new Set([...inWindow].map((i) => marks.row[i]));
 const windowKeys = new Set(run.windows.map((w) => w.key));
 const windowSpans = run.windows.filter((w) => w.marks.length).map((w) => ({
-  from: Math.min(...w.marks.map((i) => marks.from[i])),
-  to: Math.max(...w.marks.map((i) => marks.until[i] ?? marks.from[i])),
+  from: w.marks.reduce((least, i) => Math.min(least, marks.from[i]), Infinity),
+  to: w.marks.reduce((most, i) => Math.max(most, marks.until[i] ?? marks.from[i]), -Infinity),
+  mark: w.culprit ?? w.marks[0],
 }));
 
 const ends = (item) => item.until ?? run.end;
 const lasts = (i) => marks.until[i] ?? run.end;
 const rowName = (row, brief = false) => (run.numbered[row] ? (brief ? 'p' : 'process ') : '') + run.rows[row];
+const homeOf = (row) => (run.homes[row] ? ` · ${run.homes[row]}` : '');
 const entriesOf = (i) => [marks.invoked[i], marks.completed[i]].filter((n) => n !== null);
 
 // The position of the first of `ids` (sorted by start) that starts at `time` or later.
@@ -51,11 +57,19 @@ let found = null; // per mark 1 or 0; null without a search
 let foundCount = 0;
 let foundRows = null;
 
-const shown = (i) => !hiddenF.has(marks.f[i]) && !hiddenOutcome.has(marks.outcome[i]);
+let filters = 0; // counts the changes of what is looked for or hidden
+const visible = new Uint8Array(total).fill(1);
+const shown = (i) => visible[i] === 1;
+
+function hide() {
+  filters++;
+  for (let i = 0; i < total; i++) visible[i] = !hiddenF.has(marks.f[i]) && !hiddenOutcome.has(marks.outcome[i]);
+}
 
 // Terms are joined by "and": a number is a process or a key, #number an entry, `f:read` one field, else a part of any text.
 function find(text) {
   const terms = text.trim().toLowerCase().split(/\s+/).filter(Boolean).map(predicate);
+  filters++;
   found = null; foundRows = null; foundCount = 0;
   if (!terms.length) return;
   found = new Uint8Array(total);

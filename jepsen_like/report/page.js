@@ -18,10 +18,11 @@ let lastScroll = -1e9;
 function build() {
   const made = [overviewTrack(), axisTrack()];
   if (run.faults.length) made.push(faultTrack());
+  if (run.gaps.length) made.push(gapTrack());
   if (run.nodes.length) made.push(nodeTrack());
   if (run.claims.length || run.claims_error) made.push(claimTrack());
-  made.push(processTrack());
   if (operations) made.push(latencyTrack(), rateTrack());
+  made.push(processTrack());
   for (const track of made) {
     const box = element('div', '', 'track' + (track.sticky ? ' sticky' : ''));
     if (track.title) {
@@ -58,6 +59,7 @@ const redraw = () => { if (!asked) asked = requestAnimationFrame(paint); };
 
 function paint() {
   asked = 0;
+  if (!width) return;
   for (const track of tracks) {
     const place = track.canvas.getBoundingClientRect();
     if (place.bottom < -200 || place.top > innerHeight + 200) { track.stale = true; continue; }
@@ -73,7 +75,7 @@ function layout() {
   for (const track of tracks) {
     const height = track.height() + 'px';
     if (track.canvas.style.height !== height) track.canvas.style.height = height;
-    if (track.fold) track.fold.textContent = track.folded ? 'A row per process' : 'Fold successors';
+    if (track.fold) track.fold.textContent = track.folded ? 'A row per process' : 'Fold similar rows';
     if (!track.more || !track.limit) continue;
     const all = track.count();
     track.more.hidden = all <= track.limit + 4;
@@ -106,7 +108,7 @@ const isFull = () => view.to - view.from >= (full.to - full.from) * 0.9999;
 let waiting = 0;
 function later() {
   clearTimeout(waiting);
-  waiting = setTimeout(() => { remember(); describeView(); }, 140);
+  waiting = setTimeout(() => { remember(); describeView(); describeSelection(); }, 140);
 }
 
 function remember() {
@@ -120,6 +122,7 @@ function remember() {
 }
 
 function recall() {
+  if (!location.hash.includes('=')) return false;
   const wanted = new URLSearchParams(location.hash.slice(1));
   const number = (name) => (wanted.get(name) === null ? NaN : Number(wanted.get(name)) * 1e9);
   if (wanted.get('find') !== null) { byId('find').value = wanted.get('find'); search(); }
@@ -128,7 +131,7 @@ function recall() {
   const from = number('from'), to = number('to');
   const any = !Number.isNaN(from) || !Number.isNaN(to) || mark !== undefined;
   if (Number.isNaN(from) && Number.isNaN(to) && mark !== undefined) {
-    const around = Math.max(lasts(mark) - marks.from[mark], 1e6);
+    const around = Math.max(lasts(mark) - marks.from[mark], marks.note[mark] ? 1e8 : 1e6);
     show(marks.from[mark] - 2 * around, marks.from[mark] + 3 * around);
   } else if (any) show(Number.isNaN(from) ? full.from : from, Number.isNaN(to) ? full.to : to);
   layout();
@@ -136,21 +139,20 @@ function recall() {
 }
 
 function describeView() {
-  const counts = [0, 0, 0], took = [];
+  const counts = [0, 0, 0];
   for (let n = firstFrom(byTime, view.from); n < total; n++) {
     const i = byTime[n];
     if (marks.from[i] > view.to) break;
     if (marks.note[i] || !shown(i) || (found && !found[i])) continue;
     counts[marks.outcome[i]]++;
-    if (marks.outcome[i] === OK && marks.until[i] !== null) took.push(marks.until[i] - marks.from[i]);
   }
-  took.sort((a, b) => a - b);
-  const at = (share) => duration(took[Math.min(Math.floor(took.length * share), took.length - 1)]);
+  const oks = okByLatency.filter((i) => marks.from[i] >= view.from && marks.from[i] <= view.to && shown(i) && (!found || found[i]));
+  const at = (share) => duration(took(oks[Math.ceil(oks.length * share) - 1]));
   const digits = digitsFor((view.to - view.from) / 1000);
   byId('visible').textContent =
     `In view: ${seconds(view.from, digits)} to ${seconds(view.to, digits)}, ${plural(counts[0] + counts[1] + counts[2], 'operation')} begun`
     + ` (${counts.map((n, k) => `${n.toLocaleString('en')} ${OUTCOMES[k]}`).join(', ')})`
-    + (took.length ? `; ok took ${at(0.5)} (p50), ${at(0.99)} (p99), ${at(1)} at most.` : '.');
+    + (oks.length ? `; ok took ${at(0.5)} (p50), ${at(0.99)} (p99), ${at(1)} at most.` : '.');
 }
 
 // -- pointing -------------------------------------------------------------------------------------------------------
@@ -171,6 +173,13 @@ function rowsOf(item) {
   }
   if (item.kind === 'reign') return [`${item.node} leads`, [['term', String(item.term)], ...times(item.from, item.to, item.ended)]];
   if (item.kind === 'span') return [`${item.node} ${item.state}`, times(item.from, item.to, item.ended)];
+  if (item.kind === 'gap') {
+    return [`no service for ${item.key ?? 'any key'}`, [...times(item.from, item.to, true), ['begun', plural(item.tried, 'operation')]]];
+  }
+  if (item.kind === 'quantiles') {
+    const rows = QUANTILES.map(([name], q) => [name, duration(item.values[q])]);
+    return [`${seconds(item.from)} to ${seconds(item.to)}`, [['ok', item.count.toLocaleString('en')], ...rows]];
+  }
   if (item.kind === 'rate') {
     const rows = item.bucket.counts.map((n, k) => [OUTCOMES[k], n.toLocaleString('en')]);
     return [`${seconds(item.from)} to ${seconds(item.to)}`, rows];
@@ -197,7 +206,7 @@ function markRows(i) {
     const named = during.slice(0, 6).map((fault) => `${fault.kind} ${fault.nodes.join(' ')}`);
     rows.push(['during', named.join(', ') + (during.length > 6 ? `, and ${during.length - 6} more` : '')]);
   }
-  return [`${run.fs[marks.f[i]]}${key}, ${rowName(marks.row[i])}`, rows];
+  return [`${run.fs[marks.f[i]]}${key}, ${rowName(marks.row[i])}${homeOf(marks.row[i])}`, rows];
 }
 
 function tell(item, px, py) {
@@ -316,11 +325,11 @@ function typed(event) {
     return;
   }
   if (event.ctrlKey || event.metaKey || event.altKey || /^(INPUT|TEXTAREA|SELECT)$/.test(event.target.tagName)) return;
-  if (event.target.closest && event.target.closest('.drawing, .tip')) return;
+  if (event.key.startsWith('Arrow') && event.target.closest?.('.drawing, .tip, pre')) return;
   const keys = {
     ArrowLeft: () => move(event.shiftKey ? -0.8 : -0.2), ArrowRight: () => move(event.shiftKey ? 0.8 : 0.2),
     '+': () => zoom(0.6), '=': () => zoom(0.6), '-': () => zoom(1 / 0.6), '_': () => zoom(1 / 0.6),
-    0: () => show(full.from, full.to), '/': () => field.focus(), Escape: letGo,
+    0: () => show(full.from, full.to), '/': () => field.focus(), Escape: letGo, w: nextWindow,
   };
   if (keys[event.key]) { keys[event.key](); event.preventDefault(); }
 }
@@ -341,10 +350,48 @@ function jump(step) {
   const here = ids.indexOf(selection.mark);
   const next = ids[here < 0 ? 0 : (here + step + ids.length) % ids.length];
   selection.mark = next;
-  const took = Math.max((marks.until[next] ?? marks.from[next]) - marks.from[next], 1e5);
-  const span = Math.min(view.to - view.from, took * 60);
-  const middle = marks.from[next] + took / 2;
+  const lasted = Math.max((marks.until[next] ?? marks.from[next]) - marks.from[next], 1e5);
+  const span = Math.min(view.to - view.from, lasted * 60);
+  const middle = marks.from[next] + lasted / 2;
   show(middle - span / 2, middle + span / 2);
+  layout();
+}
+
+// Shows the failing windows in turn.
+let windowsShown = 0;
+function nextWindow() {
+  if (!windowSpans.length) return;
+  const { from, to, mark } = windowSpans[windowsShown++ % windowSpans.length];
+  const margin = Math.max((to - from) / 6, 1e6);
+  selection.mark = mark;
+  show(from - margin, to + margin);
+  byId('timeline').scrollIntoView();
+}
+
+// One line about the selected mark, for those who came by a link or by the keyboard and have no pointer on it.
+function describeSelection() {
+  if (selection.mark === null) { byId('selected').textContent = ''; return; }
+  const [title, rows] = markRows(selection.mark);
+  byId('selected').textContent = `${title}: ${rows.map(([name, text]) => `${name} ${text}`).join('; ')}`;
+}
+
+// Filters the logs of all nodes by a text.
+function grepping() {
+  const field = byId('grep');
+  if (!field) return;
+  const logs = [...document.querySelectorAll('.log')].map((box) => {
+    const pre = box.querySelector('pre');
+    return { box, pre, tally: box.querySelector('summary span'), lines: pre.textContent ? pre.textContent.split('\n') : [] };
+  });
+  field.addEventListener('input', () => {
+    const wanted = field.value.toLowerCase();
+    for (const { box, pre, tally, lines } of logs) {
+      const matches = lines.filter((line) => line.toLowerCase().includes(wanted));
+      pre.textContent = matches.join('\n');
+      tally.textContent = (wanted ? `${matches.length.toLocaleString('en')} of ` : '') + plural(lines.length, 'line');
+      box.open = Boolean(wanted && matches.length);
+    }
+  });
 }
 
 function chip(text, fill, hidden, id, css) {
@@ -356,6 +403,7 @@ function chip(text, fill, hidden, id, css) {
   made.append(square, text);
   made.addEventListener('click', () => {
     if (!hidden.delete(id)) hidden.add(id);
+    hide();
     made.setAttribute('aria-pressed', String(!hidden.has(id)));
     redraw();
     later();
@@ -391,6 +439,7 @@ function copying() {
 
 function start() {
   copying();
+  grepping();
   if (!holder) return;
   build();
   legend();

@@ -1,22 +1,27 @@
-"""The tables of a report: verdicts with their problems, faults with their evidence, operations by kind and outcome.
+"""The tables of a report: verdicts with their problems, gaps, faults with their evidence, operations, and the logs.
 
 Faults without evidence are marked.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from statistics import quantiles
 
+from quorate.jepsen_like.kept import shortened
 from quorate.jepsen_like.record import FaultRecord
 from quorate.jepsen_like.verdict import Verdict
 
+from .excerpts import linked
+from .gaps import Gap
 from .marks import Mark
 from .text import count, duration, escape, seconds
 
 OUTCOMES = ("ok", "fail", "info")
 NOTHING = "-"
+GAPS_LIMIT = 12  # rows; the timeline has all
+LINGER_NS = 1_000_000_000  # a fault that ended so shortly before a gap is listed with it
 
 
-def verdict_list(verdicts: Sequence[Verdict]) -> str:
+def verdict_list(verdicts: Sequence[Verdict], carried: Collection[str]) -> str:
     """Return a line with its problems for each checker, the worst first."""
     if not verdicts:
         return '<p class="empty">No checker was run, so this run proves nothing.</p>'
@@ -24,14 +29,69 @@ def verdict_list(verdicts: Sequence[Verdict]) -> str:
     items = []
     for verdict in sorted(verdicts, key=lambda v: rank[v.outcome]):
         told = len(verdict.problems) == 1 and verdict.problems[0] in verdict.summary
-        problems = "" if told else "".join(f"<li>{escape(text)}</li>" for text in verdict.problems)
+        problems = "" if told else "".join(f"<li>{linked(text, verdict)}</li>" for text in verdict.problems)
+        summary = verdict.summary
+        if problems and summary.startswith(
+            f"{verdict.problems[0]} ("
+        ):  # the list has the first problem already
+            summary = summary[len(verdict.problems[0]) + 2 : -1]
+        tag = '<span class="tag">carried over from the run</span>' if verdict.checker in carried else ""
         items.append(
             f'<li class="{verdict.outcome}"><span class="badge">{verdict.outcome}</span>'
-            f"<div><b>{escape(verdict.checker)}</b> <span>{escape(verdict.summary)}</span>"
-            f"<small>rests on {count(verdict.checked, 'fact')}</small>"
+            f"<div><b>{escape(verdict.checker)}</b> <span>{linked(summary, verdict)}</span>"
+            f"<small>rests on {count(verdict.checked, 'fact')}</small>{tag}"
             f"{f'<ol>{problems}</ol>' if problems else ''}</div></li>"
         )
     return f'<ul class="verdicts">{"".join(items)}</ul>'
+
+
+def gap_table(gaps: Sequence[Gap], faults: Sequence[FaultRecord]) -> str:
+    """Return a row for each of the longest gaps, with the faults of its time."""
+    if not gaps:
+        return '<p class="empty">No gaps: clients were never without service for long.</p>'
+    rows = []
+    longest = sorted(gaps, key=lambda gap: -gap.ns)[:GAPS_LIMIT]
+    for gap in longest:
+        during = "; ".join(
+            f"{fault.kind} {', '.join(fault.nodes)}"
+            for fault in faults
+            if fault.from_ns <= gap.until_ns
+            and (fault.until_ns is None or fault.until_ns + LINGER_NS >= gap.from_ns)
+        )
+        bar = f'<rect class="info" width="{120 * gap.ns / longest[0].ns:.1f}" height="8"/>'
+        rows.append(
+            f'<tr><td class="n"><a href="{_link(gap.from_ns, gap.until_ns)}">{duration(gap.ns)}</a></td>'
+            f'<td><svg class="share" width="120" height="8" aria-hidden="true">{bar}</svg></td>'
+            f"<td>{'all keys' if gap.key is None else escape(gap.key)}</td>"
+            f'<td class="n">{gap.from_ns / 1e9:,.3f} s</td><td class="n">{gap.tried:,}</td>'
+            f"<td>{escape(during) or NOTHING}</td></tr>"
+        )
+    rest = len(gaps) - len(longest)
+    return (
+        '<div class="scroll"><table class="gaps"><thead><tr><th class="n">no service for</th><th></th><th>of</th>'
+        '<th class="n">from</th><th class="n">operations begun</th><th>faults during it, or just before</th></tr></thead>'
+        f"<tbody>{''.join(rows)}</tbody></table></div>"
+        + (f'<p class="sub">The timeline also shows {count(rest, "shorter gap")}.</p>' if rest else "")
+    )
+
+
+def _link(from_ns: int, until_ns: int) -> str:
+    """Return the address of this time in the timeline, with a margin."""
+    margin_ns = max((until_ns - from_ns) // 2, 50_000_000)
+    return f"#from={(from_ns - margin_ns) / 1e9:.6f}&amp;to={(until_ns + margin_ns) / 1e9:.6f}"
+
+
+def log_list(logs: Mapping[str, str]) -> str:
+    """Return the log of each node, folded."""
+    parts = []
+    for node, log in logs.items():
+        text = shortened(log).expandtabs().replace("\r\n", "\n").strip("\n")
+        lines = count(len(text.splitlines()), "line")
+        parts.append(
+            f'<details class="log"><summary><b>{escape(node)}</b> <span>{lines}</span></summary>'
+            f'<pre tabindex="0">{escape(text)}</pre></details>'
+        )
+    return "".join(parts)
 
 
 def fault_table(faults: Sequence[FaultRecord]) -> str:
@@ -50,8 +110,7 @@ def fault_table(faults: Sequence[FaultRecord]) -> str:
         )
         link = f"#from={fault.from_ns / 1e9:.6f}"
         if fault.until_ns is not None:
-            margin_ns = max((fault.until_ns - fault.from_ns) // 2, 50_000_000)
-            link = f"#from={(fault.from_ns - margin_ns) / 1e9:.6f}&amp;to={(fault.until_ns + margin_ns) / 1e9:.6f}"
+            link = _link(fault.from_ns, fault.until_ns)
         rows.append(
             f'<tr><td><a href="{link}">{escape(fault.kind)}</a></td><td>{escape(", ".join(fault.nodes))}</td>'
             f'<td class="n">{seconds(fault.from_ns)}</td><td class="n">{until}</td>'

@@ -3,15 +3,19 @@ const selection = { mark: null };
 
 function overviewTrack() {
   const high = 46;
+  let counts = [], counted = '';
   return {
     id: 'overview', whole: true, height: () => high,
     draw(g) {
       const buckets = Math.max(Math.floor(plotWidth() / 3), 1);
-      const counts = [0, 1, 2].map(() => new Float64Array(buckets));
-      for (let i = 0; i < total; i++) {
-        if (marks.note[i] || !shown(i) || (found && !found[i])) continue;
-        const place = Math.floor(((marks.from[i] - full.from) / (full.to - full.from)) * buckets);
-        counts[marks.outcome[i]][Math.min(Math.max(place, 0), buckets - 1)]++;
+      if (counted !== `${buckets} ${filters}`) {
+        counted = `${buckets} ${filters}`;
+        counts = [0, 1, 2].map(() => new Float64Array(buckets));
+        for (let i = 0; i < total; i++) {
+          if (marks.note[i] || !shown(i) || (found && !found[i])) continue;
+          const place = Math.floor(((marks.from[i] - full.from) / (full.to - full.from)) * buckets);
+          counts[marks.outcome[i]][Math.min(Math.max(place, 0), buckets - 1)]++;
+        }
       }
       let most = 1;
       for (let n = 0; n < buckets; n++) most = Math.max(most, counts[OK][n] + counts[FAIL][n] + counts[INFO][n]);
@@ -114,11 +118,42 @@ function barTrack({ id, title, note, rows, items, limit, high, paint, label, fir
   return track;
 }
 
+// Takes the first lane that is free at `from`. `laneEnds` has the time until which each lane is taken.
+function laneFor(laneEnds, from, to) {
+  let lane = laneEnds.findIndex((end) => end <= from);
+  if (lane < 0) lane = laneEnds.length;
+  laneEnds[lane] = to;
+  return lane;
+}
+
+function gapTrack() {
+  const rows = new Map([[null, { name: 'all keys', strong: true }]]);
+  const items = run.gaps.map(([key, from, to, tried]) => {
+    if (!rows.has(key)) rows.set(key, { name: key });
+    return { kind: 'gap', key, from, to, tried, row: rows.get(key) };
+  });
+  return barTrack({
+    id: 'gaps', title: 'Availability', limit: 13, high: 18, rows: [...rows.values()], items,
+    note: `${plural(items.length, 'gap')} in which no client was served`,
+    label: (g, row, middle) => rowLabel(g, row.name, middle, 11.5, { strong: row.strong }),
+    paint(g, item, top, high) {
+      const text = duration(item.to - item.from), right = x(item.to);
+      g.font = `500 11px ${colour.sans}`;
+      const wide = g.measureText(text).width + 10, inside = right - Math.max(x(item.from), gutter) >= wide + 2;
+      stretch(g, item.from, item.to, top, high, colour.info, inside ? text : '', { ink: '#161b22' });
+      if (inside || right + wide > width || item.row.items.some((other) => other.from >= item.to && other !== item && x(other.from) < right + wide)) return;
+      g.fillStyle = colour.muted; g.fillText(text, right + 4, top + high / 2 + 0.5);
+    },
+  });
+}
+
 function faultTrack() {
-  const rows = [];
-  const items = run.faults.map((fault) => {
-    rows[fault.lane] ??= { name: `${fault.kind} ${fault.nodes.join(' ')}`, fault };
-    return { kind: 'fault', fault, row: rows[fault.lane], from: fault.from, to: ends(fault) };
+  const rows = groups.map((name) => ({ name, ends: [] }));
+  const items = [...run.faults].sort((a, b) => a.from - b.from).map((fault) => {
+    const row = rows[groups.indexOf(fault.group)];
+    const lane = laneFor(row.ends, fault.from, ends(fault));
+    row.lanes = row.ends.length;
+    return { kind: 'fault', fault, row, lane, from: fault.from, to: ends(fault) };
   });
   const unproven = run.faults.filter((fault) => !fault.evidence).length;
   return barTrack({
@@ -127,7 +162,7 @@ function faultTrack() {
     label: (g, row, middle) => rowLabel(g, row.name, middle, 11.5),
     paint(g, item, top, high) {
       const fill = faultColour(item.fault);
-      const text = `${item.fault.kind} ${item.fault.nodes.join(', ')}`;
+      const text = `${item.fault.kind.slice(item.fault.group.length + 1)} ${item.fault.nodes.join(', ')}`.trim();
       if (item.fault.evidence) stretch(g, item.from, item.to, top, high, fill, text, { alpha: 0.85, ink: '#fff' });
       else stretch(g, item.from, item.to, top, high, fill, text, { hatch: true, alpha: 0.4, outline: fill, ink: colour.ink });
     },
@@ -139,9 +174,7 @@ function nodeTrack() {
   const laneEnds = [];
   const items = run.reigns.map(([node, term, from, until]) => {
     const to = until ?? run.end;
-    let lane = laneEnds.findIndex((end) => end <= from);
-    if (lane < 0) lane = laneEnds.length;
-    laneEnds[lane] = to;
+    const lane = laneFor(laneEnds, from, to);
     return { kind: 'reign', node, term, from, to, ended: until !== null, row: leader, lane };
   });
   leader.lanes = laneEnds.length;
@@ -169,7 +202,10 @@ function nodeTrack() {
         stretch(g, item.from, item.to, top, high, item.state === 'down' ? colour.muted : colour.faint, item.state,
           item.state === 'down' ? { alpha: 0.9, ink: colour.surface } : { hatch: true, outline: colour.faint, ink: colour.ink });
       } else if (item.small) stretch(g, item.from, item.to, top + 3, high - 6, nodeColour(item.node), '');
-      else stretch(g, item.from, item.to, top, high, nodeColour(item.node), `${item.node}, term ${item.term}`, { ink: '#fff' });
+      else {
+        const text = x(item.to) - x(item.from) > 90 ? `${item.node}, term ${item.term}` : `t${item.term}`;
+        stretch(g, item.from, item.to, top, high, nodeColour(item.node), text, { ink: '#fff' });
+      }
     },
   });
 }
@@ -180,27 +216,25 @@ function claimTrack() {
     if (!byKey.has(claim.key)) byKey.set(claim.key, { name: claim.key, lanes: 1 });
     const row = byKey.get(claim.key);
     row.lanes = Math.max(row.lanes, claim.lane + 1);
-    return { kind: 'claim', claim, row, lane: claim.lane, from: claim.from, to: ends(claim) };
+    return { kind: 'claim', claim, row, lane: claim.lane, from: claim.from, to: ends(claim), shared: claim.shared };
   });
-  for (const item of items) {
-    item.shared = items.length < 5000 && item.row.lanes > 1
-      && items.some((other) => other.row === item.row && other !== item && other.from < item.to && other.to > item.from);
-  }
   const rows = [...byKey.values()].sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
   const twice = rows.filter((row) => row.lanes > 1).length;
   return barTrack({
     id: 'claims', title: 'Ownership', limit: 24, high: 18, rows, items, first: (row) => row.lanes > 1 || windowKeys.has(row.name),
     note: run.claims_error ? run.claims_error
-      : `${plural(rows.length, 'name')}, ${plural(items.length, 'claim')}` + (twice ? `; ${plural(twice, 'name')} with two owners at once` : ', never two owners at once'),
+      : `${plural(rows.length, 'name')}, ${plural(items.length, 'claim')}` + (twice ? `; ${plural(twice, 'name')} with two owners at once` : ', never two owners at once')
+        + (run.by_effects ? '; from the first effect of a fence to its last' : ''),
     label: (g, row, middle) => rowLabel(g, row.name, middle, 11.5, { alarm: row.lanes > 1 || windowKeys.has(row.name) }),
     paint(g, item, top, high) {
       const { fence, owner } = item.claim;
-      stretch(g, item.from, item.to, top, high, nodeColour(nodeOf(owner)), `${fence} · ${owner}`, { alpha: 0.9, ink: '#fff', outline: item.shared ? colour.bad : '' });
+      stretch(g, item.from, item.to, top, high, nodeColour(nodeOf(owner)), `fence ${fence} · ${run.by_effects ? nodeOf(owner) : owner}`, { alpha: 0.9, ink: '#fff', outline: item.shared ? colour.bad : '' });
     },
   });
 }
 
-// Lines of the process track: each a list of rows. Folded, a process that begins after another was last used takes its line.
+// Lines of the process track: each a list of rows. Folded, a process that begins after another was last used takes its line,
+// and named processes share a line if their names are equal up to the first slash.
 function processLines(folded) {
   const lines = [], free = [];
   const rows = run.rows.map((_, row) => row);
@@ -209,23 +243,32 @@ function processLines(folded) {
   const over = (row) => rowMarks[row].reduce((last, i) => Math.max(last, marks.until[i] ?? marks.from[i]), 0);
   const numbered = rows.filter((row) => run.numbered[row]).sort((a, b) => begin(a) - begin(b) || a - b);
   for (const row of numbered) {
-    let line = free.findIndex((end) => end <= begin(row));
+    let line = free.findIndex((end, n) => end <= begin(row) && run.homes[lines[n].rows[0]] === run.homes[row]);
     if (line < 0) { line = lines.length; lines.push({ rows: [], ids: [] }); }
     lines[line].rows.push(row);
-    lines[line].ids.push(...rowMarks[row]);
+    for (const i of rowMarks[row]) lines[line].ids.push(i);
     free[line] = over(row);
   }
   lines.sort((a, b) => a.rows[0] - b.rows[0]);
-  return [...lines, ...rows.filter((row) => !run.numbered[row]).map((row) => ({ rows: [row], ids: rowMarks[row] }))];
+  const named = new Map();
+  for (const row of rows.filter((row) => !run.numbered[row])) {
+    const family = run.rows[row].split('/')[0];
+    if (!named.has(family)) named.set(family, { family, rows: [], ids: [] });
+    named.get(family).rows.push(row);
+    for (const i of rowMarks[row]) named.get(family).ids.push(i);
+  }
+  for (const line of named.values()) line.ids.sort((a, b) => marks.from[a] - marks.from[b] || a - b);
+  return [...lines, ...named.values()];
 }
 
 function processTrack() {
   const limit = 40;
   const lines = { true: processLines(true), false: processLines(false) };
-  const name = (line) => rowName(line.rows[0], width < 700) + (line.rows.length > 1 ? ` +${line.rows.length - 1}` : '');
+  const name = ({ family, rows }) => (family && rows.length > 1 ? `${family} ×${rows.length}`
+    : rowName(rows[0], width < 700 || rows.length > 1) + (rows.length > 1 ? ` +${rows.length - 1}` : '') + homeOf(rows[0]));
   return {
     id: 'processes', title: 'Processes', open: false, limit,
-    folded: run.rows.length > limit && lines.true.length < run.rows.length,
+    folded: run.rows.length > 16 && lines.true.length < run.rows.length,
     foldable: lines.true.length < run.rows.length,
     get note() { return `${plural(operations, 'operation')} of ${run.rows.length.toLocaleString('en')} process${run.rows.length === 1 ? '' : 'es'}`; },
     wanted() {
@@ -279,12 +322,12 @@ function nearest(ids, px) {
 // In a shared line, pending operations are drawn along the bottom, so that later ones stay readable.
 function drawRow(g, ids, top, high, shared) {
   drawTails(g, ids, top, high, shared);
+  const first = Math.max(firstFrom(ids, view.from) - (shared ? 200 : 2), 0), last = firstFrom(ids, view.to + 1);
+  const some = ids.slice(first, last);
   const lastPixel = [-1, -1, -1];
   let drawn = '';
   const use = (fill) => { if (fill !== drawn) { g.fillStyle = fill; drawn = fill; } };
-  for (let n = Math.max(firstFrom(ids, view.from) - 2, 0); n < ids.length; n++) {
-    const i = ids[n];
-    if (marks.from[i] > view.to) break;
+  for (const i of last - firstFrom(ids, view.from) > 150 ? drawDense(g, some, top, high) : some) {
     if (!shown(i)) continue;
     const outcome = marks.outcome[i], special = inWindow.has(i) || i === selection.mark;
     const faint = found && !found[i];
@@ -318,6 +361,25 @@ function drawRow(g, ids, top, high, shared) {
   g.globalAlpha = 1;
 }
 
+// Draws the narrow marks of a crowded row as pixels, and returns the others. Unknown outcomes and matches cover the rest.
+function drawDense(g, ids, top, high) {
+  const { pixels, onto } = bitmap(width, 1), ranks = new Uint8Array(width), rest = [];
+  const strong = colour.outcomes.map((hex) => pixelOf(hex, 1)), faint = colour.outcomes.map((hex) => pixelOf(hex, 0.13));
+  const scale = plotWidth() / (view.to - view.from), origin = gutter - view.from * scale;
+  for (const i of ids) {
+    if (!shown(i)) continue;
+    const wide = tooks[i] * scale;
+    if (wide > 20 || i === selection.mark || inWindow.has(i)) { rest.push(i); continue; }
+    const left = origin + marks.from[i] * scale, outcome = marks.outcome[i];
+    const rank = found && !found[i] ? 1 : outcome === INFO ? 3 : 2;
+    for (let at = Math.max(Math.floor(left), 0); at <= left + wide && at < width; at++) {
+      if (rank >= ranks[at]) { ranks[at] = rank; pixels[at] = (rank === 1 ? faint : strong)[outcome]; }
+    }
+  }
+  onto(g, top, high);
+  return rest;
+}
+
 // An operation of unknown outcome may happen at any later time, so a line leads from it to the end.
 function drawTails(g, ids, top, high, shared) {
   g.fillStyle = colour.info;
@@ -337,6 +399,7 @@ function drawTails(g, ids, top, high, shared) {
 
 function latencyTrack() {
   const high = 190, topBand = 20;
+  let quantiles = [];
   let low = Infinity, top = 0;
   for (let i = 0; i < total; i++) {
     if (marks.note[i] || marks.until[i] === null) continue;
@@ -346,9 +409,10 @@ function latencyTrack() {
   if (!top) { low = 1e5; top = 1e9; }
   const from = Math.floor(Math.log10(low)), to = Math.max(Math.ceil(Math.log10(top) + 1e-9), from + 1);
   const y = (took) => high - 8 - ((Math.max(Math.log10(Math.max(took, 1)), from) - from) / (to - from)) * (high - topBand - 14);
-  const place = (i) => (marks.until[i] === null ? 10 : y(marks.until[i] - marks.from[i]));
+  const places = Float32Array.from(tooks, (ns, i) => (marks.until[i] === null ? 10 : y(ns)));
+  const place = (i) => places[i];
   return {
-    id: 'latency', title: 'Latency', note: 'by invocation, logarithmic; hollow: did not come back ok', height: () => high,
+    id: 'latency', title: 'Latency', note: 'by invocation, logarithmic; hollow: did not come back ok; lines: p50 (solid), p95 (dashed) and p99 (dotted) of ok', height: () => high,
     draw(g, height) {
       backdrop(g, height);
       g.font = `400 11px ${colour.sans}`; g.textAlign = 'right';
@@ -360,27 +424,10 @@ function latencyTrack() {
       g.fillText('no answer', gutter - 10, 10);
       g.textAlign = 'start';
       g.save(); plotClip(g, height);
-      const span = view.to - view.from;
-      const groups = new Map();
-      for (let n = firstFrom(byTime, view.from - span * 0.01); n < total; n++) {
-        const i = byTime[n];
-        if (marks.from[i] > view.to) break;
-        if (marks.note[i] || !shown(i) || (found && !found[i])) continue;
-        const f = marks.f[i] * 2 + (marks.outcome[i] === OK ? 0 : 1);
-        if (!groups.has(f)) groups.set(f, []);
-        groups.get(f).push(i);
-      }
-      for (const [group, ids] of [...groups].sort((a, b) => a[0] - b[0])) {
-        const size = ids.length > 4000 ? 2 : ids.length > 600 ? 3 : 5;
-        g.fillStyle = g.strokeStyle = fColour(group >> 1); g.lineWidth = 1;
-        g.globalAlpha = ids.length > 4000 ? 0.6 : 0.85;
-        for (const i of ids) {
-          const at = x(marks.from[i]), up = place(i);
-          if (group & 1) g.strokeRect(at - size / 2, up - size / 2, size, size);
-          else g.fillRect(at - size / 2, up - size / 2, size, size);
-        }
-      }
-      g.globalAlpha = 1; g.strokeStyle = colour.bad; g.lineWidth = 1.5;
+      drawDots(g, byTime.subarray(firstFrom(byTime, view.from), firstFrom(byTime, view.to + 1)), places, high);
+      quantiles = quantilesInView();
+      drawQuantiles(g, quantiles, y);
+      g.strokeStyle = colour.bad; g.lineWidth = 1.5;
       for (const i of inWindow) if (!marks.note[i]) { g.beginPath(); g.arc(x(marks.from[i]), place(i), 5, 0, 7); g.stroke(); }
       if (selection.mark !== null && !marks.note[selection.mark]) {
         g.strokeStyle = colour.ink;
@@ -398,9 +445,75 @@ function latencyTrack() {
         const away = across ** 2 + (place(i) - py) ** 2;
         if (away < distance) { best = i; distance = away; }
       }
-      return best === null ? null : { item: { kind: 'mark', i: best } };
+      if (best !== null) return { item: { kind: 'mark', i: best } };
+      const bucket = quantiles.find(({ from, to }) => from <= timeAt(px) && timeAt(px) < to);
+      return bucket && bucket.count && px >= gutter ? { item: { kind: 'quantiles', ...bucket } } : null;
     },
   };
+}
+
+// A dot for each operation, at the height in `places`. Those that did not come back ok are hollow.
+function drawDots(g, inView, places, high) {
+  const ids = [];
+  for (let n = 0; n < inView.length; n++) {
+    const i = inView[n];
+    if (!marks.note[i] && shown(i) && (!found || found[i])) ids.push(i);
+  }
+  if (ids.length <= 3000) {
+    const size = ids.length > 600 ? 3 : 5;
+    g.globalAlpha = 0.7; g.lineWidth = 1;
+    for (const i of ids) {
+      g.fillStyle = g.strokeStyle = fColour(marks.f[i]);
+      g[marks.outcome[i] === OK ? 'fillRect' : 'strokeRect'](x(marks.from[i]) - size / 2, places[i] - size / 2, size, size);
+    }
+    g.globalAlpha = 1;
+    return;
+  }
+  const { pixels, onto } = bitmap(width, high), fills = run.fs.map((_, f) => pixelOf(fColour(f), 0.6));
+  const scale = plotWidth() / (view.to - view.from), origin = gutter - view.from * scale;
+  for (const i of ids) {
+    const at = Math.floor(places[i]) * width + Math.floor(origin + marks.from[i] * scale), fill = fills[marks.f[i]];
+    if (marks.outcome[i] === OK) pixels[at] = pixels[at + 1] = pixels[at + width] = pixels[at + width + 1] = fill;
+    else pixels[at - 1] = pixels[at + 1] = pixels[at - width] = pixels[at + width] = fill;
+  }
+  onto(g, 0, high);
+}
+
+const QUANTILES = [['p50', 0.5, []], ['p95', 0.95, [5, 3]], ['p99', 0.99, [1.5, 2.5]]];
+
+// The quantiles of the latency of ok, in buckets of time that hold some twenty operations or more.
+function quantilesInView() {
+  const begun = firstFrom(byTime, view.to) - firstFrom(byTime, view.from);
+  const dense = (begun * okByLatency.length) / total / plotWidth();
+  const step = ticks(view, Math.min(Math.max(20 / dense, 16), 80)).step;
+  const first = Math.floor(view.from / step);
+  const buckets = Array.from({ length: Math.floor(view.to / step) - first + 1 }, () => []);
+  for (let n = 0; n < okFrom.length; n++) {
+    const i = okByLatency[n], bucket = Math.floor(okFrom[n] / step) - first;
+    if (bucket >= 0 && bucket < buckets.length && shown(i) && (!found || found[i])) buckets[bucket].push(i);
+  }
+  return buckets.map((ids, n) => ({
+    from: (first + n) * step, to: (first + n + 1) * step, count: ids.length,
+    values: ids.length ? QUANTILES.map(([, share]) => took(ids[Math.ceil(ids.length * share) - 1])) : [],
+  }));
+}
+
+// A line has a break where nothing came back ok.
+function drawQuantiles(g, buckets, y) {
+  g.strokeStyle = colour.ink; g.lineJoin = 'round';
+  QUANTILES.forEach(([, , dashes], q) => {
+    g.setLineDash(dashes); g.lineWidth = q ? 1 : 1.5;
+    g.beginPath();
+    buckets.forEach(({ from, to, count, values }, n) => {
+      if (!count) return;
+      const level = y(values[q]);
+      if (!buckets[n - 1]?.count) g.moveTo(x(from), level);
+      g.lineTo(x((from + to) / 2), level);
+      if (!buckets[n + 1]?.count) g.lineTo(x(to), level);
+    });
+    g.stroke();
+  });
+  g.setLineDash([]);
 }
 
 function rateTrack() {

@@ -1,7 +1,7 @@
 """Draws the failing window: the few operations that no order explains, with one column per entry, not to scale.
 
 Little happens in most of a window's time, so the entries have equal distances, in the order of the history, and their times
-are printed below. A table under the drawing lists all entries.
+are printed below. The candidate orders, a message diagram and a table of all entries follow.
 """
 
 from bisect import bisect_right
@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 
+from .diagram import diagram
+from .excerpts import NO_CULPRIT, linked, span_of
 from .marks import Mark, window_marks
 from .text import brief, count, escape, plain, seconds
 
@@ -51,20 +53,20 @@ class _Scale:
         return GUTTER + 24 + (place - 1 + (time_ns - before) / (after - before)) * self.step
 
 
-def window_section(record: RunRecord, window: Window, marks: Sequence[Mark]) -> str:
-    """Return the window as HTML: the reason, the drawing, the faults of that time, and the entries."""
+def window_section(record: RunRecord, window: Window, marks: Sequence[Mark], *, first: bool) -> str:
+    """Return the window as HTML: the reason, the drawings, the orders and the entries. Only the `first` is unfolded."""
     members = window_marks(window, marks)
     if not members:
         return (
             f'<section class="window"><h2>What cannot be explained</h2>'
             f'<p class="why">{escape(window.why)}</p></section>'
         )
-    from_ns = min(mark.from_ns for mark in members)
-    until_ns = max(mark.from_ns if mark.until_ns is None else mark.until_ns for mark in members)
+    from_ns, until_ns = span_of(members)
     margin_ns = max((until_ns - from_ns) // 6, 1_000_000)
+    named = window.culprit == NO_CULPRIT
     link = (
         f"#from={(from_ns - margin_ns) / 1e9:.6f}&amp;to={(until_ns + margin_ns) / 1e9:.6f}"
-        f"&amp;entry={window.culprit}"
+        f"&amp;entry={window.indices[0] if named else window.culprit}"
     )
     of = f" of <code>{escape(window.key)}</code>" if window.key is not None else ""
     faults = [
@@ -80,29 +82,66 @@ def window_section(record: RunRecord, window: Window, marks: Sequence[Mark]) -> 
         )
     if members_left := len(members) - len(drawn):
         more += f'<p class="sub">{count(members_left, "operation")} not drawn: see the entries.</p>'
-    told = (
-        "no order of them gives these answers"
-        if len(members) > 1
-        else "nothing else that happened explains it"
-    )
-    return f"""<section class="window">
-<h2>What cannot be explained</h2>
-<p class="why">{escape(window.why)}</p>
-<p class="sub">{count(len(members), "operation")}{of} between {seconds(from_ns)} and {seconds(until_ns)};
-{told}. Entries stand in the order in which they were recorded, not to scale.
+    if named:
+        title, told = "The entries that the problem names", ""
+    else:
+        title = "What cannot be explained"
+        told = (
+            "; no order of them gives these answers"
+            if len(members) > 1
+            else "; nothing else that happened explains it"
+        )
+    return f"""<section class="window"><details{" open" if first else ""}>
+<summary><h2>{title}</h2><p class="why">{linked(window.why)}</p></summary>
+<p class="sub">{count(len(members), "note" if all(mark.note for mark in members) else "operation")}{of} between {seconds(from_ns)} and {seconds(until_ns)}{told}.
+Entries stand in the order in which they were recorded, not to scale.
 <a href="{link}">Show in the timeline</a></p>
 <div class="drawing" tabindex="0" role="group" aria-label="the operations of the window">
 {_drawing(window, drawn, faults[:FAULTS_LIMIT])}
 </div>
-{more}{_entries(window, members)}
-</section>"""
+{more}{_candidates(window, members)}
+<h3>Messages</h3>
+<p class="sub">{_observed(record)}</p>
+<div class="drawing diagram" tabindex="0" role="group" aria-label="the messages of the window">
+{diagram(record, window, drawn, faults[:FAULTS_LIMIT])}
+</div>
+<h3>Entries</h3>
+{_entries(window, members)}
+</details></section>"""
+
+
+def _observed(record: RunRecord) -> str:
+    if record.deliveries is None:
+        return "Time runs downwards. Messages between the nodes were not observed, so none are drawn."
+    return (
+        "Time runs downwards. Thin arrows are data that arrived at a node: its size, or how often data arrived "
+        "between two rows. What did not arrive is not drawn."
+    )
+
+
+def _candidates(window: Window, members: Sequence[Mark]) -> str:
+    """Return the orders that were tried, each with the step at which it fails."""
+    if not window.candidates:
+        return ""
+    names = {mark.first.index: describe(mark) for mark in members}
+    items = []
+    for candidate in window.candidates:
+        steps = "".join(
+            f'<a class="step" href="#entry={index}"><i>#{index}</i> {escape(names.get(index, ""))}</a>'
+            for index in candidate.steps
+        )
+        items.append(f"<li><div>{steps}</div><p>{linked(candidate.why)}</p></li>")
+    return (
+        '<h3>Candidate orders</h3><p class="sub">Each is shown up to the step at which it fails. Operations outside the '
+        f'window may take effect between the steps, or not at all.</p><ol class="orders">{"".join(items)}</ol>'
+    )
 
 
 def _nearest(window: Window, members: Sequence[Mark]) -> list[Mark]:
     """Return the operations to draw: all if they are few, else the culprit and the last that began before it completed."""
     if len(members) <= DRAWN_LIMIT:
         return list(members)
-    before = [mark for mark in members if mark.first.index <= window.culprit]
+    before = [mark for mark in members if window.culprit == NO_CULPRIT or mark.first.index <= window.culprit]
     near = {mark.indices for mark in before[-DRAWN_LIMIT:]}
     return [mark for mark in members if mark.indices in near or window.culprit in mark.indices]
 
@@ -132,7 +171,7 @@ def _drawing(window: Window, members: Sequence[Mark], faults: Sequence[FaultReco
     for n, process in enumerate(rows):
         y = top + n * ROW
         parts.append(f'<line class="rule" x1="0" x2="{width:.0f}" y1="{y}" y2="{y}"/>')
-        label = plain(str(process))
+        label = plain(f"process {process}" if isinstance(process, int) else process)
         shown = label if len(label) <= 13 else label[:12] + "…"
         parts.append(
             f'<text class="row" x="4" y="{y + 38}">{escape(shown)}<title>{escape(label)}</title></text>'

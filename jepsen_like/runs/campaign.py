@@ -25,8 +25,12 @@ from quorate.core import ConfigError
 from quorate.core.runtime.real import RealClock
 from quorate.jepsen_like.goals import GoalEvent, Goals
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.kept import kept
+from quorate.jepsen_like.record import Delivery, RunRecord
 from quorate.jepsen_like.report import RunSummary, render, summarise
+from quorate.jepsen_like.report.excerpts import shown_windows, span_of
+from quorate.jepsen_like.report.marks import marks_of, window_marks
+from quorate.jepsen_like.simulation.trace import deliveries
 from quorate.jepsen_like.verdict import Outcome, judge
 from quorate.presets import Preset
 
@@ -80,11 +84,34 @@ def run_one(spec: RunSpec, *, keep: Keep | None = None, command: str | None = No
     figures = {name: value for name, value in record.figures.items() if name not in ("trace", "goals")}
     record = replace(record, figures=figures, command=record.command if command is None else command)
     wanted: tuple[Which, ...] = ("all",) if record.outcome == "valid" else ("all", "failing")
-    history = record.history.dump() if keep.histories in wanted else ""
+    if keep.pages in wanted:
+        record = _with_deliveries(record, spec, trace)
+    history = kept(record) if keep.histories in wanted else ""
     page = render(record) if keep.pages in wanted else ""
     summary = summarise(record)
     summary = replace(summary, figures=summary.figures | {"wall_s": round(clock.monotonic() - began_s, 3)})
     return Result(spec.attempted(figures), summary, history, page, trace, goals)
+
+
+def _with_deliveries(record: RunRecord, spec: RunSpec, trace: Sequence[str]) -> RunRecord:
+    """Add the traffic between the nodes during the failing windows. Without a trace, this repeats the run to get one."""
+    if not (windows := shown_windows(record)):
+        return record
+    marks = marks_of(record.history)
+    spans = [span_of(window_marks(window, marks)) for window in windows]
+    if not trace:
+        again = run(spec.attempted(record.figures), trace=True)
+        if again.trace_hash != record.trace_hash:  # the workload is not deterministic
+            return record
+        trace = again.figures["trace"]
+    found = (
+        Delivery(time_ns, spec.names[source - 1], spec.names[target - 1], size)
+        for time_ns, source, target, size in deliveries(trace)
+        if source != target
+        and max(source, target) <= spec.nodes
+        and any(from_ns <= time_ns <= until_ns for from_ns, until_ns in spans)
+    )
+    return replace(record, deliveries=tuple(found))
 
 
 def _broken(spec: RunSpec, error: Exception) -> RunRecord:

@@ -4,11 +4,14 @@ Two runs of one seed have the same hash. If they differ, something other than th
 `--trace`, and compare the lines to see where they diverge.
 """
 
+import re
 import struct
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from zlib import crc32
 
 _DELIVERY = struct.Struct("<dHHII")
+_DELIVERY_LINE = re.compile(r"(\d+\.\d+) n(\d+)->n(\d+) (\d+) bytes [0-9a-f]{8}")
 
 
 class Trace:
@@ -33,3 +36,10 @@ class Trace:
     def hexdigest(self) -> str:
         """The hash of everything recorded so far."""
         return self._hash.hexdigest()
+
+
+def deliveries(lines: Iterable[str]) -> Iterator[tuple[int, int, int, int]]:
+    """Yield the deliveries in a trace: the time in ns (exact to 1 µs), the numbers of both hosts, and the size."""
+    for line in lines:
+        if found := _DELIVERY_LINE.fullmatch(line):
+            yield round(float(found[1]) * 1e9), int(found[2]), int(found[3]), int(found[4])

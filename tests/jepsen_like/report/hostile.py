@@ -1,7 +1,7 @@
 """A record in which every text tries to be markup, script or something else that it must not become."""
 
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord, Window
+from quorate.jepsen_like.record import Candidate, FaultRecord, LeaderRecord, RunRecord, Window
 from quorate.jepsen_like.verdict import Verdict
 
 HOSTILE = (
@@ -42,8 +42,10 @@ def hostile_record() -> RunRecord:
             FaultRecord(text, (text,), n * 10**9, None, n % 2, text) for n, text in enumerate(HOSTILE)
         ),
         leaders=tuple(LeaderRecord(n * 10**9, text, n, True) for n, text in enumerate(HOSTILE)),
-        windows=tuple(Window(text, indices, 1, text) for text in HOSTILE),
+        windows=tuple(Window(text, indices, 1, text, (Candidate((0,), text),)) for text in HOSTILE),
         trace_hash="".join(HOSTILE),
         command="".join(HOSTILE),
+        logs={text: text for text in HOSTILE},
+        where="".join(HOSTILE),
         figures={text: text for text in HOSTILE} | {"set": {1}, "nan": float("nan"), "inf": float("inf")},
     )

@@ -66,7 +66,8 @@ def test_the_script_of_the_page_runs_without_an_error(record: RunRecord, tmp_pat
     assert told(dom, "report") == "ready"
     tracks = re.findall(r'<canvas role="img" aria-label="(\w+)', dom)
     if len(record.history):
-        assert tracks == ["overview", "axis", "Faults", "Nodes", "Ownership", "Processes", "Latency", "Rate"]
+        tracks = [track for track in tracks if track != "Availability"]
+        assert tracks == ["overview", "axis", "Faults", "Nodes", "Ownership", "Latency", "Rate", "Processes"]
         begun = len(record.history.pairs())
         assert re.search(rf"In view: .* {begun:,} operations? begun", dom)
 

@@ -67,6 +67,7 @@ def test_owners_of_one_name_at_once_stand_in_lanes_of_their_own() -> None:
     history.note(5, "n1", "held", "orders", {"fence": 4, "owner": "<n1#1:4>"})
     claims = page_data(run_of(history), marks_of(history))["claims"]
     assert [(claim["fence"], claim["lane"]) for claim in claims] == [(1, 0), (2, 0), (3, 1), (4, 0)]
+    assert [claim["shared"] for claim in claims] == [False, True, True, True]
     assert [claim["until"] for claim in claims] == [2 * 10**9, 4 * 10**9, None, None]
 
 
@@ -94,14 +95,14 @@ def test_a_window_takes_whole_operations_even_if_it_names_one_entry_of_them() ->
     assert [mark.indices for mark in window_marks(Window("k", (1,), 2, ""), marks)] == [(1, 2)]
 
 
-def test_faults_of_one_kind_and_nodes_share_a_lane() -> None:
+def test_the_group_of_any_fault_is_the_part_before_the_first_hyphen() -> None:
     faults = (
         FaultRecord("kill-one", ("n1",), 1, 2, 1),
-        FaultRecord("kill-one", ("n2",), 1, 2, 1),
-        FaultRecord("kill-one", ("n1",), 3, 4, 1),
+        FaultRecord("moon-too-bright", ("n2",), 1, 2, 1),
+        FaultRecord("drain", ("n1",), 3, 4, 1),
     )
     data = page_data(run_of(History(), faults), [])
-    assert [fault["lane"] for fault in data["faults"]] == [0, 1, 0]
+    assert [fault["group"] for fault in data["faults"]] == ["kill", "moon", "drain"]
 
 
 def test_the_end_is_the_last_moment_anything_is_known_of() -> None:
@@ -118,3 +119,16 @@ def test_processes_stand_in_the_order_of_their_numbers_then_of_their_names() -> 
         history.invoke(0, process, "read", "k")
     data = page_data(run_of(history), marks_of(history))
     assert data["rows"] == ["9", "10", "n1", "n2"] and data["marks"]["row"] == [3, 1, 2, 0]
+
+
+def test_effects_show_who_owned_a_name_from_the_first_of_a_fence_to_the_last() -> None:
+    history = History()
+    for time_s, fence in enumerate((1, 1, 2, 1, 2, 3)):
+        history.note(time_s, "world", "effect", "k", {"fence": fence, "owner": f"n{fence}"})
+    history.note(9, "world", "effect", "k", {"fence": 1, "owner": "n1"}, type_="fail")
+    claims = page_data(run_of(history), marks_of(history))["claims"]
+    assert [(c["fence"], c["from"] / 1e9, c["until"] / 1e9, c["shared"]) for c in claims] == [
+        (1, 0, 3, True),
+        (2, 2, 4, True),
+        (3, 5, 5, False),
+    ]

@@ -13,8 +13,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.jepsen_like.checkers import check_fences
 from quorate.jepsen_like.history import Completion, History, Op
-from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
+from quorate.jepsen_like.kept import LOG_LIMIT
+from quorate.jepsen_like.linear import check_linearizable
+from quorate.jepsen_like.record import Candidate, Delivery, FaultRecord, RunRecord, Window
 from quorate.jepsen_like.report import render
 from quorate.jepsen_like.report.html import SCRIPTS, STYLES, asset
 from quorate.jepsen_like.verdict import Verdict
@@ -161,11 +164,17 @@ def tamed(record: RunRecord) -> RunRecord:
         verdicts=tuple(
             Verdict("v", "invalid", 1, f"the {v.summary == ''}", ("p", "p")) for v in record.verdicts
         ),
-        faults=tuple(replace(f, kind=names[f.kind], nodes=("n",), detail="d") for f in record.faults),
+        faults=tuple(
+            replace(f, kind=names[f.kind], nodes=(names[f.kind],), detail="d") for f in record.faults
+        ),
         leaders=tuple(replace(leader, node=names[leader.node]) for leader in record.leaders),
-        windows=tuple(Window("k", window.indices, 1, "why") for window in record.windows),
+        windows=tuple(
+            Window("k", window.indices, 1, "why", (Candidate((0,), "w"),)) for window in record.windows
+        ),
         trace_hash="abc",
         command="c",
+        logs=dict.fromkeys(names.values(), "log"),
+        where="here",
         figures={f"f{n}": 1 for n in range(len(record.figures))},
     )
 
@@ -320,3 +329,78 @@ def test_of_a_long_window_the_last_operations_are_drawn_and_all_are_listed() -> 
     assert "40 operations not drawn" in text
     listed = text[text.index('<table class="entries">') :].split("</table>")[0]
     assert listed.count("<tr") == 1 + 200
+
+
+def test_the_reason_stands_on_top_and_links_the_entries_that_it_names() -> None:
+    history = History()
+    for time_s, fence in enumerate((1, 2, 1)):
+        history.note(time_s, "world", "effect", "k", {"fence": fence, "owner": f"n{fence}"})
+    text = render(replace(EMPTY, history=history, verdicts=(check_fences(history),)))
+    top = read(text.split("</header>")[0])
+    assert [e.attributes["href"] for e in top.all("a") if e.text[0].isdigit()] == ["#entry=2", "#entry=1"]
+    assert "The entries that the problem names" in text and read(text).data["windows"][0]["marks"] == [1, 2]
+
+
+def test_an_entry_of_the_raft_log_in_an_exception_is_not_taken_for_one_of_the_history(
+    record: RunRecord,
+) -> None:
+    verdict = Verdict("nodes", "invalid", 1, "entry 3 is damaged", ("entry 3 is damaged",))
+    text = render(replace(record, verdicts=(verdict,), windows=()))
+    assert "#entry=3" not in text and not read(text).all("section", "window")
+
+
+def stale_read() -> RunRecord:
+    history = History()
+    history.complete(2, history.invoke(1, 0, "write", "k", 2), "ok")
+    history.complete(4, history.invoke(3, 1, "read", "k"), "ok", 1)
+    result = check_linearizable(history, "cas-register", initial=1)
+    return RunRecord("register", 1, ("n1", "n2"), 5.0, history, (result.verdict,), windows=result.windows)
+
+
+def arrows(record: RunRecord) -> list[tuple[str, str]]:
+    """Return the arrows of the message diagram, each by the names of the two lines that it connects."""
+    svg = render(record).split('aria-label="message diagram">')[1].split("</svg>")[0]
+    names = {x: name for name, x in re.findall(r'<title>([^<]*)</title><line x1="(\d+)"', svg)}
+    return [(names[a], names[b]) for a, b in re.findall(r'<line x1="(\d+)"[^>]*/><path d="M(\d+)', svg)]
+
+
+def test_the_diagram_draws_only_what_was_observed() -> None:
+    assert arrows(stale_read()) == [
+        ("process 0", "cluster"),
+        ("cluster", "process 0"),
+        ("process 1", "cluster"),
+        ("cluster", "process 1"),
+    ]
+    assert "were not observed" in render(stale_read())
+
+
+def test_the_diagram_draws_requests_to_their_nodes_and_deliveries_in_their_places() -> None:
+    deliveries = tuple(Delivery(round(time_s * 1e9), "n1", "n2", 60) for time_s in (0.5, 2.5, 4.5))
+    assert arrows(replace(stale_read(), homes={0: "n1", 1: "n2"}, deliveries=deliveries)) == [
+        ("process 0", "n1"),
+        ("n1", "process 0"),
+        ("n1", "n2"),
+        ("process 1", "n2"),
+        ("n2", "process 1"),
+    ]
+
+
+def test_the_candidate_orders_are_listed_with_their_reasons() -> None:
+    listed = render(stale_read()).split('<ol class="orders">')[1].split("</ol>")[0]
+    assert [re.sub("<[^>]*>", "", item) for item in re.findall("<p>(.*?)</p>", listed)] == [
+        "read 1, but the register can only be 2 here",
+        "read 1 began (entry 2) only after write 2 had completed (entry 1)",
+    ]
+
+
+def test_only_a_simulation_is_said_to_repeat_exactly(record: RunRecord, text: str) -> None:
+    real = render(replace(record, where="real processes, netns"))
+    assert "replay exactly" in text and "simulated" in text
+    assert "real processes, netns" in real and "replay exactly" not in real and "simulated" not in real
+
+
+def test_a_long_log_keeps_its_head_and_its_tail() -> None:
+    log = "".join(f"line {number}\n" for number in range(100_000))
+    (shown,) = read(render(replace(EMPTY, logs={"n1": log}))).all("pre")
+    assert shown.text.startswith("line 0\n") and shown.text.endswith("\nline 99999")
+    assert len(shown.text) <= LOG_LIMIT and "characters left out]" in shown.text
