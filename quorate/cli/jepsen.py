@@ -11,9 +11,9 @@ The exit codes are verdicts, as those of Jepsen:
 """
 
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast
 
 import typer
 from typer.core import TyperGroup
@@ -25,11 +25,13 @@ from .failures import CommandFailed, one_line
 if TYPE_CHECKING:  # only the commands that need the checkers load them
     from quorate.jepsen_like.history import History
     from quorate.jepsen_like.linear import LinearResult, Rules
-    from quorate.jepsen_like.record import Window
+    from quorate.jepsen_like.record import RunRecord, Window
 
 VERDICT_CODES = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 254
 DEFECT = 255
+
+T = TypeVar("T")
 
 _MODELS = "cas-register, kv, mutex, fenced-mutex or registry"
 _ENTRIES_SHOWN = 24
@@ -378,10 +380,16 @@ def check(
 
     For an invalid history, print the smallest window of operations that no order can explain.
     """
-    from quorate.jepsen_like.linear import MAX_STATES, MAX_STEPS, check_linearizable, find_model
+    from quorate.jepsen_like.linear import (
+        MAX_STATES,
+        MAX_STEPS,
+        check_linearizable,
+        find_model,
+        parse_history,
+    )
 
     found = find_model(model, **_initial(model, initial))
-    history = _read(file)
+    history = _read(file, parse_history)
     result = check_linearizable(
         history,
         found,
@@ -398,6 +406,52 @@ def check(
     raise typer.Exit(VERDICT_CODES[result.verdict.outcome])
 
 
+@jepsen_app.command("report")
+def report_again(
+    files: Annotated[
+        list[Path],
+        typer.Argument(
+            help="Histories that --report kept; with --model, any that `check` reads.", metavar="FILE..."
+        ),
+    ],
+    out: Annotated[Path, typer.Option(help="Write the pages into this directory.", metavar="DIR")] = Path(
+        "report"
+    ),
+    workload: Annotated[
+        str | None,
+        typer.Option(help="Judge by this workload. A module:Class is only imported if you name it here."),
+    ] = None,
+    model: Annotated[
+        str | None, typer.Option(help=f"Judge by this data type instead: {_MODELS}.", metavar="MODEL")
+    ] = None,
+    rules: Annotated[str, typer.Option(help="With --model: as for `check`.", metavar="RULES")] = "jepsen",
+    initial: Annotated[
+        str | None, typer.Option(help="With --model: as for `check`.", metavar="VALUE")
+    ] = None,
+) -> None:
+    """Judge kept histories again, and write a report for each, with an index if there are several.
+
+    The exit code is that of the worst history: 0 valid, 1 invalid, 2 unknown, 254 no verdict.
+    """
+    from quorate.jepsen_like.linear import find_model
+    from quorate.jepsen_like.runs.rejudge import rejudge
+
+    from .imports import load_all
+    from .sim.reports import write_reports
+
+    if model is not None and workload is not None:
+        raise NoVerdict("--model and --workload both say how to judge: leave out one of them")
+    if model is None and (initial is not None or rules != "jepsen"):
+        raise NoVerdict("--initial and --rules need --model")
+    found = None if model is None else find_model(model, **_initial(model, initial))
+    load_all("--workload", [workload] if workload and ":" in workload else [])
+
+    def judged(text: str) -> "RunRecord":
+        return rejudge(text, workload=workload, model=found, rules=cast("Rules", rules))
+
+    raise typer.Exit(VERDICT_CODES[write_reports(((file, _read(file, judged)) for file in files), out)])
+
+
 def _initial(model: str, text: str | None) -> dict[str, Any]:
     """Return `--initial` as an argument of the model. The values of `kv` are text, those of others may be JSON."""
     import json
@@ -412,13 +466,12 @@ def _initial(model: str, text: str | None) -> dict[str, Any]:
         return {"initial": text}
 
 
-def _read(file: Path) -> "History":
+def _read(file: Path, parse: Callable[[str], T]) -> T:
     from quorate.core.runtime.real import read_file
     from quorate.jepsen_like.history import HistoryError
-    from quorate.jepsen_like.linear import parse_history
 
     try:
-        return parse_history(read_file(file).decode("utf-8"))
+        return parse(read_file(file).decode("utf-8"))
     except UnicodeDecodeError as error:
         raise NoVerdict(f"{file} is not a UTF-8 text file ({error.reason} at byte {error.start})") from error
     except HistoryError as error:

@@ -1,1 +1,1 @@
-"""`quorate jepsen sim`: runs campaigns, and prints them."""
+"""`quorate jepsen sim` and `quorate jepsen report`: run campaigns, print them, and write their reports."""

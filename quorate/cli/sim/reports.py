@@ -1,0 +1,46 @@
+"""Implements the output of `quorate jepsen report`: a page and a few lines for each history, and an index."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from rich.text import Text
+
+from quorate.cli.failures import CommandFailed
+from quorate.cli.output import console
+from quorate.core.runtime.real import write_file
+from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.report import RunSummary, index_page, render, summarise
+from quorate.jepsen_like.report.text import plain
+from quorate.jepsen_like.verdict import Outcome
+
+from .output import COLOURS
+
+
+def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outcome:
+    """Write the page of each file's record into `out`, and return the worst outcome."""
+    people = console()
+    pages: dict[str, RunSummary] = {}
+    for file, record in records:
+        name, number = f"{file.stem}.html", 1
+        while name in pages or name == "index.html":
+            number += 1
+            name = f"{file.stem}-{number}.html"
+        run = pages[name] = summarise(record)
+        _write(out / name, render(record))
+        people.print(Text.assemble(f"{file}: ", (run.outcome, COLOURS[run.outcome])), soft_wrap=True)
+        carried = record.carried and f"carried over from the run: {', '.join(record.carried)}"
+        for line in (run.reason, carried, f"report: {out / name}"):
+            if line:
+                people.print(Text(f"  {plain(line)}"), soft_wrap=True)
+    if len(pages) > 1:
+        _write(out / "index.html", index_page(list(pages.values()), list(pages)))
+        people.print(Text(f"index: {out / 'index.html'}"), soft_wrap=True)
+    outcomes = {run.outcome for run in pages.values()}
+    return "invalid" if "invalid" in outcomes else "unknown" if "unknown" in outcomes else "valid"
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        write_file(path, text.encode("utf-8"))
+    except OSError as error:
+        raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
