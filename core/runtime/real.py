@@ -101,7 +101,8 @@ class _Newcomer(asyncio.Protocol):
         self._factory = factory
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        FORK_GUARD.add(transport.get_extra_info("socket").fileno())
+        if (connection := transport.get_extra_info("socket")) is not None:
+            FORK_GUARD.add(connection.fileno())
         protocol = self._factory()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
@@ -316,8 +317,9 @@ class RealNetwork:
             factory, host, port, ssl=ssl_context
         )
         connection = transport.get_extra_info("socket")
-        _tune(connection)
-        FORK_GUARD.add(connection.fileno())
+        if connection is not None:  # uvloop has none if the connection is lost already
+            _tune(connection)
+            FORK_GUARD.add(connection.fileno())
         return transport
 
 

@@ -7,6 +7,7 @@ import resource
 import signal
 import socket
 import ssl
+import struct
 import subprocess
 import sys
 import threading
@@ -199,6 +200,28 @@ def test_nobody_there_is_an_oserror(runner: Runner) -> None:
         await server.wait_closed()
         with pytest.raises(OSError):
             await network.create_connection(Echo, "127.0.0.1", port)
+
+    runner(main())
+
+
+@LOOPS
+def test_a_connection_that_is_reset_before_the_dial_returns_is_no_error_of_the_dial(runner: Runner) -> None:
+    class Unlucky(Echo):
+        def __init__(self, listener: socket.socket) -> None:
+            super().__init__()
+            self.listener = listener
+
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            super().connection_made(transport)
+            with self.listener.accept()[0] as accepted:
+                accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            cast(asyncio.Transport, transport).write(b"hello")
+
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            client = Unlucky(listener)
+            await RealNetwork().create_connection(lambda: client, *listener.getsockname())
+            await client.until(lambda: client.transport is None)
 
     runner(main())
 
