@@ -146,6 +146,11 @@ class RealCluster:
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
         environment = {"QUORATE_COOKIE": secrets.token_hex(16), "PYTHONPATH": os.pathsep.join(path)}
+        if sys.dont_write_bytecode:  # each start of a node would compile the library again
+            environment |= {
+                "PYTHONDONTWRITEBYTECODE": "",
+                "PYTHONPYCACHEPREFIX": str(self.workspace.path / "bytecode"),
+            }
         around = Surroundings(self.context, self.workspace, network, environment, self._read, self._happened)
         for name in spec.names:
             machine = self.machines[name] = Machine(around, self._setup(name))

@@ -188,6 +188,7 @@ class RealRun:
             command=spec.command(),
             figures=figures,
             logs=logs,
+            homes=cluster.context.homes,
             where=f"real processes, {spec.network}",
         )
 

@@ -22,12 +22,13 @@ from quorate.jepsen_like.real.hosts.processes import ProcessGroup, failure_of
 from quorate.jepsen_like.real.hosts.workspace import Workspace, is_alive
 from quorate.jepsen_like.real.networks.backend import HarnessError
 
-DISK_BYTES = 64 * 2**20
+DISK_BYTES = 2**30  # it takes only the memory that its files need
 START_TIMEOUT_S = 30.0
 
 How = Literal["sync-slow", "sync-error", "write-error"]
 
 _POLL_S = 0.02
+SPARE_BYTES = 32 * 2**20  # what a node may write while its disk is made smaller
 _MOUNT = f'mount -t tmpfs -o size={DISK_BYTES},mode=700 quorate "$1"'
 _NEW_USER = ("--user", "--map-root-user")
 _PR_SET_PTRACER = 0x59616D61
@@ -109,11 +110,21 @@ class SmallDisk:
 
     async def fill(self, left_bytes: int) -> None:
         """Take the free space except `left_bytes`, which is rounded down to whole pages."""
+        disk = os.statvfs(self.path)
+        await self._resize((disk.f_blocks - disk.f_bfree) * disk.f_frsize + left_bytes + SPARE_BYTES)
         await asyncio.to_thread(_fill, self.path / ".ballast", left_bytes)
 
     async def free(self) -> None:
         """Give back the space that `fill` took."""
         await asyncio.to_thread((self.path / ".ballast").unlink, missing_ok=True)
+        await self._resize(DISK_BYTES)
+
+    async def _resize(self, size_bytes: int) -> None:
+        remount = self.command(
+            ["mount", "--options-mode=ignore", "-o", f"remount,size={size_bytes}", str(self._directory)]
+        )
+        if (failure := await asyncio.to_thread(failure_of, remount)) is not None:
+            raise HarnessError(f"Cannot resize the small disk: {failure}")
 
     def full(self) -> bool:
         """Return whether no page is free. A file can still grow to the end of its last page."""

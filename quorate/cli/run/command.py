@@ -15,6 +15,7 @@ from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
 from quorate.core import RealClock, sleep
 from quorate.core.runtime.real import write_file
+from quorate.jepsen_like.kept import kept
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import RunRecord
@@ -33,7 +34,7 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
     record, interrupted = asyncio.run(_run(spec, people))
     summary = summarise(record)
     if report is not None:
-        _write(report / "history.jsonl", record.history.dump())
+        _write(report / "history.jsonl", kept(record))
         _write(report / "index.html", render(record))
         _write(report / "results.json", json.dumps(document(summary), indent=1) + "\n")
         for node, text in record.logs.items():
