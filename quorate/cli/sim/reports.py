@@ -28,7 +28,7 @@ def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outco
         run = pages[name] = summarise(record)
         _write(out / name, render(record))
         people.print(Text.assemble(f"{file}: ", (run.outcome, COLOURS[run.outcome])), soft_wrap=True)
-        carried = record.carried and f"carried over from the run: {', '.join(record.carried)}"
+        carried = f"carried over from the run: {', '.join(record.carried)}" if record.carried else ""
         for line in (run.reason, carried, f"report: {out / name}"):
             if line:
                 people.print(Text(f"  {plain(line)}"), soft_wrap=True)
