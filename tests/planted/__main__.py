@@ -2,6 +2,8 @@
 
 Prints the results; `--write` also writes docs/planted-bugs.md. The exit code is 1 if a bug survives, or if a seed is also
 invalid without the bug.
+
+For other tools, there are the commands `list`, `with` and `score`. Each has its own `--help`.
 """
 
 import argparse
@@ -9,43 +11,18 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from . import contest_commands
 from .bugs import BUGS, ELECTIONS
 from .campaign import MOST_SEEDS, Found, search_all
 
 TABLE = Path(__file__).resolve().parents[2] / "docs" / "planted-bugs.md"
-
-FOOT = """
-## What finding them took
-
-* A leader that skips the quorum round of a read is hardly ever wrong, since its own clock makes it step down before the others
-  elect a new leader. It believes in its leadership for longer only if replies are late. `partition-fading` delays them, and so
-  also finds sessions that are counted from the receipt of a reply.
-* A vote that is not stored matters only between the vote and the first entries of the new leader, for about a millisecond.
-  `kill-all-elected` strikes in that time. An acknowledgement before the fsync matters only while the fsync takes, and only if a
-  majority of the disks is affected at the same time: `crash-all-syncing`.
-* An owner that does not check the clock is wrong only between its resumption after a pause and the timer of its session, and only
-  if it acts from a timer of its own, or was paused between two steps. So pauses may begin in the middle of an operation
-  (`Simulation.pause(after=...)`), and owners act whenever they can.
-* A client that waits for a write does not read. So one client on each node only reads.
-* Figure 8 of the Raft paper cannot occur with whole nodes: a new leader's first entry travels in one message with all its entries
-  from earlier terms, up to a mebibyte. So the pure core is searched for that bug (`elections.py`).
-* A leader that confirms keepalives without a quorum round is covered by a second safeguard: its successor gives every session its full
-  lifetime. So the old leader has to believe in its leadership for longer than that. Only `partition-fading-leader` achieves this.
-"""
-
-HEAD = """\
-# Planted bugs
-
-Can the simulation find bugs? Each row is a bug that `tests/planted` puts into the library on purpose, one at a time. It then runs
-seeds from 1 on, until one finds the bug. `python -m tests.planted --write` writes this table. It fails if a bug survives, or if the
-seed that finds it is also invalid without the bug.
-
-The seeds belong to the harness at the time of writing. A change of a workload or a nemesis changes them, but each bug should still
-be found.
-"""
+TEMPLATE = Path(__file__).with_name("page.md")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
+    arguments = sys.argv[1:] if arguments is None else arguments
+    if arguments and arguments[0] in contest_commands.COMMANDS:
+        return contest_commands.main(arguments)
     parser = argparse.ArgumentParser(prog="python -m tests.planted", description=__doc__)
     parser.add_argument("--bug", action="append", choices=list(BUGS), help="only this one (may be repeated)")
     parser.add_argument("--seeds", type=_seeds, default=range(1, MOST_SEEDS + 1), metavar="1..N")
@@ -85,7 +62,7 @@ def table(found: list[Found]) -> str:
         rows.append(
             f"| {each.bug} | {bug.what} | {runs} | {', '.join(each.checkers)} | {seed} | {each.wall_s:.1f} |"
         )
-    return HEAD + "\n" + "\n".join(rows) + "\n" + FOOT
+    return TEMPLATE.read_text().replace("{table}", "\n".join(rows))
 
 
 def _line(found: Found) -> str:

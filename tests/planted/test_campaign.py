@@ -43,3 +43,12 @@ def test_a_seed_that_is_invalid_without_the_bug_too_proves_nothing() -> None:
 def test_the_document_has_every_planted_bug_with_the_seed_that_finds_it() -> None:
     rows = re.findall(r"^\| ([a-z-]+) \|.*\| (\d+) \| [\d.]+ \|$", TABLE.read_text(), re.MULTILINE)
     assert [name for name, _ in rows] == list(BUGS)
+
+
+def test_the_document_is_what_the_command_writes_for_its_figures() -> None:
+    text = TABLE.read_text()
+    rows = re.findall(r"^\| ([a-z-]+) \|.*\| ([^|]+) \| (\d+) \| ([\d.]+) \|$", text, re.MULTILINE)
+    found = [
+        Found(name, int(seed), int(seed), (by,), wall_s=float(wall_s)) for name, by, seed, wall_s in rows
+    ]
+    assert table(found) == text
