@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Literal
 
+from quorate.consensus import DiskFailed
 from quorate.jepsen_like.nemesis import Fault, topology
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
 
@@ -332,11 +333,21 @@ async def full_disk(strike: Strike) -> None:
 
 
 async def _let_errors_arrive(strike: Strike) -> None:
-    """Wait until each node has ended or written a status later on. It may only just have got its error."""
+    """Wait until each node has ended or runs on, since it may only just have got its error. Only a failed disk excuses an end."""
     after_s = strike.cluster.context.now + 1.0
     await strike.cluster.until(
         lambda: all(one.end or one.status.at_s > after_s for one in strike.machines), HEAL_S
     )
+    if strike.cluster.context.layout.as_clients:
+        return
+    for machine in strike.machines:
+        end = machine.end
+        if end and (
+            strike.fault.kind.startswith("disk-slow") or not end.detail.startswith(DiskFailed.__name__)
+        ):
+            strike.cluster.findings.append(
+                f"{end.node} {end.kind} at {end.at_s:.3f} s, and {strike.fault.kind} does not explain it: {end.detail}"
+            )
 
 
 async def rot(strike: Strike) -> None:

@@ -53,6 +53,7 @@ class RealRun:
         self.so_far: list[Verdict] = []
         """Provisional verdicts on the history so far."""
         self._verdicts: list[Verdict] = []
+        self._time_s = spec.time_s  # until the heal
 
     async def run(self, stop: asyncio.Event | None = None) -> RunRecord:
         """Run and judge. Setting `stop` ends the run early. Raises `HarnessError` if the cluster does not start."""
@@ -85,7 +86,7 @@ class RealRun:
             clients = group.create_task(carry_out(context, workload, operations))
             lanes = plan_faults(spec, self.choice, times_of(Preset(spec.preset)).timing)
             await nemesis.run(lanes, spec.time_s, self.choice.required)
-            self.phase = "healing"
+            self.phase, self._time_s = "healing", round(context.now - context.started_s, 1)
             await nemesis.heal()
             await asyncio.sleep(AFTER_S)
             context.over = True
@@ -179,7 +180,7 @@ class RealRun:
             workload=spec.workload,
             seed=spec.seed,
             nodes=spec.names,
-            time_s=spec.time_s,
+            time_s=self._time_s,
             history=history,
             verdicts=tuple(verdicts),
             faults=faults,
