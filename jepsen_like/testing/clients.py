@@ -12,8 +12,9 @@ such as `NoQuorum` counts as proof that the whole operation had none.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Protocol
 
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation, Stream
@@ -26,14 +27,27 @@ Operation = Callable[..., Awaitable[Any]]
 RETRY_S = 0.1
 
 
-class Clients:
-    """The clients of one simulation. `random` follows from its seed. `repeat` ends at the simulated time `until_s`."""
+class Nodes(Protocol):
+    """What clients need to know of a cluster, simulated or real."""
 
-    def __init__(self, sim: Simulation, history: History, until_s: float) -> None:
-        self.random: Stream = sim.tape.stream("clients")
-        self._sim = sim
+    @property
+    def now(self) -> float: ...
+
+    @property
+    def names(self) -> Sequence[str]: ...
+
+    def ready(self, name: str, /) -> bool: ...
+
+    async def run_for(self, seconds: float, /) -> None: ...
+
+
+class BaseClients(ABC):
+    """What the clients of a simulation and of real processes have in common."""
+
+    def __init__(self, nodes: Nodes, history: History, random: Stream) -> None:
+        self.random = random
+        self._nodes = nodes
         self._history = history
-        self._until_s = until_s
         self._idle: list[int] = []  # processes of the history that may invoke again
 
     async def call(
@@ -45,15 +59,20 @@ class Clients:
         as after a timeout or the death of the node. Errors that no fault explains are raised. In the history, f is the name
         of the function, and the value its argument (a list, if there are several). `key` names the object, for checkers.
         """
-        sim, history = self._sim, self._history
+        nodes, history = self._nodes, self._history
         name = on or await self._any_node()
         process = self._idle.pop() if self._idle else history.new_process()
         value = args[0] if len(args) == 1 else args or None
-        invoked = history.invoke(sim.now, process, operation.__name__, key, value)
-        type_, result = await self._run(name, operation, args)
+        invoked = history.invoke(nodes.now, process, operation.__name__, key, value)
+        try:
+            type_, result = await self._run(name, operation, args)
+        except NodeIsDown:
+            type_, result = "fail", {"error": "NodeIsDown"}
+        except NodeDied:
+            type_, result = "info", {"error": "NodeDied"}
         if type_ != "info":
             self._idle.append(process)
-        return history.complete(sim.now, invoked, type_, result)
+        return history.complete(nodes.now, invoked, type_, result)
 
     async def insist(
         self,
@@ -67,12 +86,32 @@ class Clients:
 
         The operation may take effect more than once, so use this for reads and for idempotent writes.
         """
-        until_s = self._sim.now + timeout_s
+        until_s = self._nodes.now + timeout_s
         while (done := await self.call(operation, *args, key=key, on=on)).type != "ok":
-            if self._sim.now >= until_s:
+            if self._nodes.now >= until_s:
                 raise TimeoutError(f"{done.f} did not succeed within {timeout_s:g} s: {done.value['error']}")
-            await self._sim.run_for(RETRY_S)
+            await self._nodes.run_for(RETRY_S)
         return done.value
+
+    async def _any_node(self) -> str:
+        """Return a ready node. If there is none, return one that is not, after a pause."""
+        ready = [name for name in self._nodes.names if self._nodes.ready(name)]
+        if not ready:
+            await self._nodes.run_for(RETRY_S)
+        return self.random.choice(ready or self._nodes.names)
+
+    @abstractmethod
+    async def _run(self, name: str, operation: Operation, args: tuple[Any, ...]) -> Outcome:
+        """Run an operation in the process of a node. Raises `NodeIsDown` and `NodeDied`."""
+
+
+class Clients(BaseClients):
+    """The clients of one simulation. `random` follows from its seed. `repeat` ends at the simulated time `until_s`."""
+
+    def __init__(self, sim: Simulation, history: History, until_s: float) -> None:
+        super().__init__(sim, history, sim.tape.stream("clients"))
+        self._sim = sim
+        self._until_s = until_s
 
     async def repeat(
         self, step: Callable[[], Awaitable[object]], *, count: int = 3, every_s: float = 0.5
@@ -94,23 +133,10 @@ class Clients:
             for task in tasks:
                 task.cancel()
 
-    async def _any_node(self) -> str:
-        """Return a ready node. If there is none, return one that is not, after a pause."""
-        ready = [name for name in self._sim.names if self._sim.ready(name)]
-        if not ready:
-            await self._sim.run_for(RETRY_S)
-        return self.random.choice(ready or self._sim.names)
-
     async def _run(self, name: str, operation: Operation, args: tuple[Any, ...]) -> Outcome:
-        try:
-            node = self._sim.node(name)
-        except NodeIsDown:
-            return "fail", {"error": "NodeIsDown"}
+        node = self._sim.node(name)
 
         async def run() -> Outcome:
             return await outcome_of(operation(node, *args))
 
-        try:
-            return await self._sim.start(name, run())
-        except NodeDied:
-            return "info", {"error": "NodeDied"}
+        return await self._sim.start(name, run())

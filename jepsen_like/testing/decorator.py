@@ -6,30 +6,25 @@ touches it, and fixtures with these names remain free for other tests. The optio
 
 import functools
 import inspect
-import re
-import shlex
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import read_file, write_file
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.nemesis import Fault, describe, dump_plan, parse_plan
-from quorate.jepsen_like.report import render
 from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
 from quorate.jepsen_like.runs.runner import TIME_S, WARM_UP_S, RunSpec
 
+from .reports import Reports, fail, reasons
 from .trial import ARGUMENTS, Scenario, Trial, shrink_trial, try_seed
 
 if TYPE_CHECKING:  # `from quorate import *` must work without it
     import pytest
-
-REPORTS = "quorate-reports"
-NAME_LIMIT = 150  # characters of a test's id in the name of a file
 
 
 def sim_test(
@@ -97,8 +92,7 @@ class _Search:
 
     def __init__(self, request: "pytest.FixtureRequest", scenario: Scenario, shrink_s: float) -> None:
         self._config = request.config
-        self._test_id: str = request.node.nodeid
-        self._file = request.path
+        self._reports = Reports(request)
         self._shrink_s = shrink_s
         self._plan_file = self._option("plan")
         if self._plan_file is not None:
@@ -120,21 +114,17 @@ class _Search:
                     lines = self._describe(trial)
                     if trial.plan and self._shrink_s > 0 and not replay:
                         lines += self._shrink(trial)
-                    _fail(lines, trial.error)
+                    fail(lines, trial.error)
                 if trial.record.outcome == "unknown":
                     unknown = unknown or trial
         if unknown is not None:
-            _fail(self._describe(unknown))
+            fail(self._describe(unknown))
         if (goals or required) and not replay and not (verdict := goals.verdict(required)).valid:
             head = f"unknown: no seed failed, but {count(len(seeds), 'seed')} did not reach every goal"
-            _fail([head, *(f"  {problem}" for problem in verdict.problems)])
+            fail([head, *(f"  {problem}" for problem in verdict.problems)])
 
     def _describe(self, trial: Trial) -> list[str]:
-        record = trial.record
-        lines = [f"seed {trial.seed}: {record.outcome}"]
-        for verdict in record.verdicts:
-            if verdict.outcome == record.outcome and verdict.checker != "test":  # pytest shows the error
-                lines += [f"  {verdict.checker}: {text}" for text in verdict.problems or (verdict.summary,)]
+        lines = [f"seed {trial.seed}: {trial.record.outcome}", *reasons(trial.record)]
         return lines + self._keep(trial, self._path(trial, ".html"), self._plan_file)
 
     def _shrink(self, trial: Trial) -> list[str]:
@@ -150,46 +140,21 @@ class _Search:
         head = f"shrunk from {count(len(trial.plan), 'fault')} to {len(small.plan)}"
         if small.plan:
             head += f" (start, counted from {WARM_UP_S:g} s; duration; kind):"
-        kept = self._keep(small, self._path(trial, "-small.html"), self._shown(plan_file))
+        kept = self._keep(small, self._path(trial, "-small.html"), self._reports.shown(plan_file))
         return [head, *describe(small.plan).splitlines(), *kept]
 
     def _keep(self, trial: Trial, page: Path, plan_file: str | None) -> list[str]:
         """Write the report of a trial. Returns the lines that lead to it and to the replay."""
-        words = [
-            "pytest",
-            f"{self._shown(self._file)}::{self._test_id.partition('::')[2]}",
-            f"--quorate-seed={trial.seed}",
-        ]
+        options = [f"--quorate-seed={trial.seed}"]
         if plan_file is not None:
-            words.append(f"--quorate-plan={plan_file}")
-        command = shlex.join(words)
-        write_file(page, render(replace(trial.record, command=command)).encode("utf-8", "surrogatepass"))
-        return [f"  replay: {command}", f"  report: {self._shown(page)}"]
+            options.append(f"--quorate-plan={plan_file}")
+        command = self._reports.command(*options)
+        return [f"  replay: {command}", self._reports.keep(replace(trial.record, command=command), page)]
 
     def _path(self, trial: Trial, ending: str) -> Path:
-        folder = self._option("report")
-        base = (
-            self._config.rootpath / REPORTS if folder is None else self._config.invocation_params.dir / folder
-        )
-        name = re.sub(r"\W+", "-", self._test_id.replace(".py::", "-")).strip("-")[-NAME_LIMIT:]
-        return base / f"{name}-seed-{trial.seed}{ending}"
-
-    def _shown(self, path: Path) -> str:
-        here = self._config.invocation_params.dir
-        return str(path.relative_to(here) if path.is_relative_to(here) else path)
+        return self._reports.path(f"-seed-{trial.seed}{ending}")
 
     def _option(self, name: str) -> str | None:
         """None if the option is not given, or if the plugin is not loaded."""
         value: str | None = self._config.getoption(f"quorate_{name}", None)
         return value
-
-
-def _fail(lines: Sequence[str], error: BaseException | None = None) -> NoReturn:
-    """Fail the test, with its own error if there is one, so that pytest shows the line and `--pdb` stops there."""
-    __tracebackhide__ = True
-    import pytest
-
-    if error is None:
-        pytest.fail("\n".join(lines), pytrace=False)
-    error.add_note("\n".join(lines))
-    raise error

@@ -181,8 +181,7 @@ class _Run:
                 raise TypeError(f"a sim_test may return only verdicts, not {returned!r}. Use assert instead.")
 
     def record(self, goals: Goals, error: BaseException | None) -> RunRecord:
-        first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
-        verdicts = [judge("test", [] if error is None else [first_line], 1, "the body of the test")]
+        verdicts = [judge_body(error)]
         verdicts += self._verdicts
         if (broken := goals.broken()) is not None:
             verdicts.append(broken)
@@ -205,13 +204,24 @@ class _Run:
         )
 
 
-def _evidence(history: History, faults: Sequence[FaultRecord]) -> Verdict:
-    """Valid if each fault had an effect, and clients were served meanwhile, if the test has any. Otherwise unknown."""
-    doubts = [
+def judge_body(error: BaseException | None) -> Verdict:
+    """Valid if the body of a test has raised no error."""
+    first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
+    return judge("test", [] if error is None else [first_line], 1, "the body of the test")
+
+
+def without_evidence(faults: Sequence[FaultRecord]) -> list[str]:
+    """Return a sentence for each fault that may have had no effect."""
+    return [
         f"{fault.kind} at {fault.from_ns / 1e9:.3f} s left no evidence that it had an effect"
         for fault in faults
         if fault.evidence <= 0
     ]
+
+
+def _evidence(history: History, faults: Sequence[FaultRecord]) -> Verdict:
+    """Valid if each fault had an effect, and clients were served meanwhile, if the test has any. Otherwise unknown."""
+    doubts = without_evidence(faults)
     if not faults:
         doubts.append(
             "the test ended before a fault had an effect; `await clients.repeat(...)` lasts long enough"
