@@ -76,6 +76,7 @@ class Setup:
     program: Sequence[str] = ()
     probe: str = ""
     writes: bool = True
+    arguments: Sequence[Any] = ()  # of the workload's class
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +146,7 @@ class Agent:
     def __init__(self, layout: Layout, setup: Setup) -> None:
         self._setup = setup
         self._context = AgentContext(layout, setup)
-        self._workload = find_workload(setup.workload)()
+        self._workload = find_workload(setup.workload)(*setup.arguments)
         self._tasks: set[asyncio.Task[None]] = set()
         self._program: asyncio.subprocess.Process | None = None
 

@@ -13,7 +13,7 @@ import secrets
 import shlex
 import sys
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -85,9 +85,10 @@ class RealCluster:
     Raises `ConfigError`. Entering raises `HarnessError` if the cluster does not start.
     """
 
-    def __init__(self, spec: RealSpec, kinds: Collection[str] = ()) -> None:
+    def __init__(self, spec: RealSpec, kinds: Collection[str] = (), arguments: Sequence[Any] = ()) -> None:
         self.spec = spec
-        self.workload = find_workload(spec.workload)()
+        self.workload = find_workload(spec.workload)(*arguments)
+        self._arguments = arguments  # JSON values
         self.network: Backend = find_network(spec.network)(spec.names)
         self.writes = self.workload.needs_node
         """Whether the agents write keys in the background."""
@@ -180,6 +181,7 @@ class RealCluster:
             preset=spec.preset,
             path=list(sys.path),
             writes=self.writes,
+            arguments=self._arguments,
             program=[filled(part, layout, name, host, data_dir) for part in program],
             probe=filled(probe, layout, name, host, data_dir),
         )

@@ -41,6 +41,8 @@ class Strike:
         self.detail = ""
         self.began_s = cluster.context.now
         self.nodes = self._aim()
+        self.in_place = False
+        """Whether it is injected, and only waits for its end."""
         self._hurry = hurry
 
     def _aim(self) -> tuple[str, ...]:
@@ -73,7 +75,10 @@ class Strike:
         while True:
             if look is not None:
                 await look()
-            over = context.now >= end_s or self._hurry.is_set()
+            self.in_place = True
+            if self._hurry.is_set():
+                end_s = min(end_s, context.now)
+            over = context.now >= end_s
             if over and (self.evidence or look is None or context.now >= end_s + PATIENCE_S):
                 return
             await asyncio.sleep(every_s)

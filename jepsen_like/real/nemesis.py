@@ -39,13 +39,16 @@ class RealNemesis:
         records = [*self._records, *(_record(strike, None) for strike in self.under_way)]
         return tuple(sorted(records, key=lambda record: record.from_ns))
 
-    async def inject(self, fault: Fault) -> FaultRecord:
-        """Inject a fault now, and return its record when it is over and its nodes run again."""
+    async def inject(self, fault: Fault, hurry: asyncio.Event | None = None) -> FaultRecord:
+        """Inject a fault now, and return its record when it is over and its nodes run again.
+
+        With `hurry`, that event ends the fault early, and `heal` does not.
+        """
         cluster = self._cluster
         async with self._lanes[lane_of(fault.kind)]:
             if fault.kind.endswith("-leader") or fault.kind.startswith("voter-"):
                 await cluster.until(cluster.leader, LEADER_S * cluster.workload.needs_node)
-            strike = Strike(cluster, fault, self._hurry)
+            strike = Strike(cluster, fault, hurry or self._hurry)
             self.under_way.append(strike)
             self._note("fault", {"kind": fault.kind, "nodes": list(strike.nodes)})
             await WAYS[fault.kind].inject(strike)
