@@ -1,14 +1,21 @@
-"""Quorate's plugin for pytest: the options of `quorate.sim_test`.
+"""Quorate's plugin for pytest: the options of `quorate.sim_test`, and the fixtures for real processes.
 
 pytest imports this module at every start, in every project that has Quorate installed. So it is outside of the package,
 and imports nothing of it at the top.
 """
 
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
 import pytest
+
+if TYPE_CHECKING:
+    from quorate.jepsen_like import History
+    from quorate.jepsen_like.real.fixtures import ClusterFixture, NemesisFixture
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    group = parser.getgroup("quorate", "tests with quorate.sim_test")
+    group = parser.getgroup("quorate", "tests with quorate.sim_test or real_cluster")
     group.addoption(
         "--quorate-seed",
         metavar="SEEDS",
@@ -21,5 +28,49 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--quorate-report",
         metavar="DIR",
-        help="Where the reports of failing seeds are kept. Default: quorate-reports in the root directory.",
+        help="Where the reports of failing tests are kept. Default: quorate-reports in the root directory.",
     )
+
+
+@pytest.fixture
+def real_cluster(request: pytest.FixtureRequest) -> "Iterator[ClusterFixture]":
+    """Quorate nodes in real processes, for one test. The marker `real_cluster` configures them."""
+    from quorate.jepsen_like.real.fixtures.plugin import cluster_for
+
+    with cluster_for(request) as cluster:
+        yield cluster
+
+
+class _Nemesis:
+    @pytest.fixture
+    def nemesis(self, real_cluster: "ClusterFixture") -> "NemesisFixture":
+        """Injects faults into `real_cluster`."""
+        return real_cluster.nemesis
+
+
+class _History:
+    @pytest.fixture
+    def history(self, real_cluster: "ClusterFixture") -> "History":
+        """The operations of `real_cluster` so far."""
+        return real_cluster.history
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line(
+        "markers",
+        "real_cluster(nodes=3, exports=(), faults='none', network='auto', preset='lan', spares=0, seed=0, goals=(), "
+        "call_timeout_s=30): configures Quorate's fixture real_cluster.",
+    )
+    # These names are common. Fixtures in a conftest or a test module override those of plugins. Among plugins, the order
+    # of loading would decide, so this one gives way.
+    taken = {
+        getattr(value, "name", key)
+        for name, plugin in config.pluginmanager.list_name_plugin()
+        if not name.endswith("conftest.py")
+        for owner in (plugin, type(plugin))
+        for key, value in getattr(owner, "__dict__", {}).items()
+        if type(value) is type(real_cluster)
+    }
+    for name, fixtures in (("nemesis", _Nemesis), ("history", _History)):
+        if name not in taken:
+            config.pluginmanager.register(fixtures(), f"quorate-{name}")
