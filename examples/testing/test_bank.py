@@ -1,4 +1,4 @@
-"""Finds the bug in `bank.py`. Run `pytest` in this directory; `docs/testing.md` explains the output."""
+"""Finds the bug in `bank.py`. Run `pytest test_bank.py` in this directory; `docs/testing.md` explains the output."""
 
 from bank import BANK, Bank
 

@@ -11,7 +11,7 @@ from .reader import Reader, programs, reading, shapes
 PAGE = "testing.md"
 
 
-@pytest.mark.parametrize("name", ["bank.py", "test_bank.py"])
+@pytest.mark.parametrize("name", ["bank.py", "test_bank.py", "test_real.py"])
 def test_the_page_prints_the_example(name: str) -> None:
     _docstring, code = (ROOT / "examples/testing" / name).read_text().split("\n\n", 1)
     assert programs(PAGE)[name] == f"# {name}\n{code}"
@@ -45,3 +45,7 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
         assert "linearizable: bank: entry" in fails(reader, "--shrink", r"deposit|entry")
         assert "invalid: 1 seed" in reader.type("--plan")
         reader.look("history.edn", lambda _: True)
+
+        reader.look("test_real.py", lambda _: True)
+        real = reader.type("jepsen run")
+        assert re.search(r"linearizable\W+valid", real) and "invalid" not in real, real
