@@ -33,8 +33,9 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from quorate.consensus import Put, RaftStore, StoreError
-from quorate.core import ConfigError, DataDirError, QuorateError
+from quorate.consensus import Put, RaftStore, StoreError, absent
+from quorate.core import ConfigError, DataDirError, QuorateError, RealEntropy, resolve_cookie
+from quorate.core.authentication.tls import resolve_tls
 from quorate.jepsen_like.goals import collecting
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.runs.runner import told
@@ -55,6 +56,7 @@ T = TypeVar("T")
 STATUS_S = 0.1
 WRITE_S = 0.5  # between two background writes
 WRITES = b"jepsen/acknowledged/"
+ATTACHED = b"jepsen/attached"
 DRAIN_S = 10.0
 SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
 LINE_LIMIT_BYTES = 1 << 28
@@ -77,6 +79,7 @@ class Setup:
     probe: str = ""
     writes: bool = True
     arguments: Sequence[Any] = ()  # of the workload's class
+    attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +204,8 @@ class Agent:
             }
             node = self._context.open_node = Node(
                 layout.full(setup.node),
-                cookie=os.environ["QUORATE_COOKIE"],
+                cookie=resolve_cookie(cookie_file=None, env=os.environ, entropy=RealEntropy()),
+                tls=resolve_tls(env=os.environ) if setup.attached else None,
                 cluster=layout.founders,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
@@ -274,6 +278,14 @@ class Agent:
             return True, await store.change_voters(action, [context.full(name) for name in nodes])
         except (ConfigError, StoreError) as error:
             return False, str(error)
+
+    async def mark_cluster(self, context: AgentContext, node: str, workload: str) -> str | None:
+        """Note in the store that a workload leaves its data there. If one already has, return its name instead."""
+        store = context.node(node).store
+        if (await store.txn([absent(ATTACHED)], [Put(ATTACHED, workload.encode())])).succeeded:
+            return None
+        item = await store.get(ATTACHED)
+        return "a workload" if item is None else item.value.decode()
 
     async def read_writes(self, context: AgentContext, node: str) -> list[str] | None:
         """Return the keys of all background writes, or None if the store does not answer."""

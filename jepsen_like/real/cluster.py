@@ -89,9 +89,13 @@ class RealCluster:
         self.spec = spec
         self.workload = find_workload(spec.workload)(*arguments)
         self._arguments = arguments  # JSON values
-        self.network: Backend = find_network(spec.network)(spec.names)
+        self.network = self._network()
         self.writes = self.workload.needs_node
         """Whether the agents write keys in the background."""
+        self.key_prefix = ""
+        """Goes in front of the keys of the planned operations."""
+        self.doubts: list[str] = []
+        """Failures of the harness at the end of a run."""
         self.machines: dict[str, Machine] = {}
         self.findings: list[str] = []
         self.goals = Goals(declared(type(self.workload), *self.workload.exports))
@@ -130,23 +134,16 @@ class RealCluster:
 
     async def _build(self) -> None:
         spec, network, stack = self.spec, self.network, self._stack
-        self.swept = await asyncio.to_thread(sweep)
+        self.swept += await asyncio.to_thread(sweep)
         self.workspace = stack.enter_context(Workspace())
         self._journal = JournalReader(self.workspace.path / "journal")
         stack.callback(self._journal.close)
         stack.push_async_callback(network.close)
         await network.open()
-        layout = Layout(
-            {name: [str(network.address(name, port)) for port in range(PORTS)] for name in spec.names},
-            time.monotonic(),
-            spec.seed,
-            spec.nodes - spec.spares,
-            as_clients=runs_a_program(spec),
-        )
-        self.context = HarnessContext(layout, self)
+        self.context = HarnessContext(self._layout(), self)
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
-        environment = {"QUORATE_COOKIE": secrets.token_hex(16), "PYTHONPATH": os.pathsep.join(path)}
+        environment = {**self._cookie(), "PYTHONPATH": os.pathsep.join(path)}
         if sys.dont_write_bytecode:  # each start of a node would compile the library again
             environment |= {
                 "PYTHONDONTWRITEBYTECODE": "",
@@ -164,6 +161,22 @@ class RealCluster:
             machine.small_disk = SmallDisk(self.workspace, machine.data_dir.parent)
             await machine.small_disk.open(machine.wrapped)
         self._start(self._keep_reading())
+
+    def _network(self) -> Backend:
+        return find_network(self.spec.network)(self.spec.names)
+
+    def _layout(self) -> Layout:
+        spec, network = self.spec, self.network
+        return Layout(
+            {name: [str(network.address(name, port)) for port in range(PORTS)] for name in spec.names},
+            time.monotonic(),
+            spec.seed,
+            spec.nodes - spec.spares,
+            as_clients=runs_a_program(spec),
+        )
+
+    def _cookie(self) -> dict[str, str]:
+        return {"QUORATE_COOKIE": secrets.token_hex(16)}
 
     def _setup(self, name: str) -> Setup:
         spec, layout, host = self.spec, self.context.layout, self.network.listen_host(name)
@@ -200,6 +213,10 @@ class RealCluster:
             raise HarnessError(f"{first.name} did not start: {why}. The end of its log:{lines}")
 
     # -- its state -----------------------------------------------------------------------------------------
+
+    async def collect(self) -> dict[str, str]:
+        """Return the logs by node, at the end of a run."""
+        return {name: machine.log() for name, machine in self.machines.items()}
 
     def leader(self) -> str | None:
         """Return the node that considers itself the store's leader, in the highest term, or None."""
@@ -310,7 +327,9 @@ class RealCluster:
 def runs_a_program(spec: RealSpec) -> bool:
     """Whether the nodes of a spec are another program than the agent. Raises `ConfigError` if one is missing."""
     workload = find_workload(spec.workload)
-    runs = bool(spec.node_command) or workload.command is not Workload.command
+    runs = bool(spec.node_command or spec.attach) or workload.command is not Workload.command
     if not runs and not workload.needs_node:
-        raise ConfigError(f"the workload {spec.workload} opens no node, so it needs --node-command")
+        raise ConfigError(
+            f"the workload {spec.workload} opens no node, so it needs --node-command or --attach"
+        )
     return runs

@@ -17,6 +17,8 @@ from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 
 from . import injectors
+from .attach import injectors as remote
+from .attach.attachment import NEEDS
 from .cluster import runs_a_program
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk, SyscallFault
@@ -68,12 +70,24 @@ WAYS: dict[str, Way] = {
 }
 """The kinds that real runs have. The others need the simulation."""
 
+ATTACHED_WAYS: dict[str, Way] = {
+    **{kind: way for kind, way in WAYS.items() if way.needs and {*way.needs} <= {*NEEDS}},
+    **_ways(remote.kill, "kill", *(kind for kind, way in WAYS.items() if way.inject is injectors.kill)),
+    **_ways(remote.pause, "pause", *_group("pause")),
+    **_ways(remote.restart, "stop", *_group("restart")),
+}
+"""The kinds that an attached cluster can have. Their `needs` are hooks."""
+
 _NETWORK = ("cut", "delay", "loss", "bandwidth", "slow-reader", "reset")
 _PROBES: dict[str, Callable[[], str | None]] = {
     "faketime": FakeClock.unavailable,
     "strace": SyscallFault.unavailable,
     "tmpfs": SmallDisk.unavailable,
 }
+
+
+def ways_of(spec: RealSpec) -> dict[str, Way]:
+    return ATTACHED_WAYS if spec.attach else WAYS
 
 
 def lane_of(kind: str) -> str:
@@ -88,9 +102,16 @@ class Limits:
     def __init__(self, spec: RealSpec) -> None:
         self._spec = spec
         self._fatal = find_workload(spec.workload).fatal
+        self._lacks: dict[str, str | None]
+        if spec.attachment is not None:
+            hooks = spec.attachment.hooks
+            self._lacks = {
+                hook: None if hook in hooks else f"{spec.attach} has no hook {hook}" for hook in NEEDS
+            }
+            return
         network = find_network(spec.network)(spec.names)
-        lacking = dict.fromkeys(_NETWORK, f"the {network.name} network cannot do that")
-        self._lacks: dict[str, str | None] = lacking | dict.fromkeys(network.abilities())
+        able, lacking = network.abilities(), f"the {network.name} network cannot do that"
+        self._lacks = {need: None if need in able else lacking for need in _NETWORK}
         self._lacks["spares"] = None if spec.spares else "it needs --spares"
         self._lacks["own-nodes"] = (
             "the harness cannot repair another program" if runs_a_program(spec) else None
@@ -101,15 +122,17 @@ class Limits:
         kind, spec = ALL_KINDS[name], self._spec
         if name not in WAYS:
             return "only the simulation has it"
+        if (way := ways_of(spec).get(name)) is None:
+            return "an attached cluster has no hooks for that"
         if {name, kind.group} & {*self._fatal}:
             return f"the workload {spec.workload} cannot survive it"
         if kind.group == "clock" and runs_a_program(spec) and "clock" not in spec.faults:
             return "libfaketime does not suit every program, so name the group to have it"
         if spec.nodes < kind.min_nodes:
             return f"it needs {kind.min_nodes} nodes"
-        if "own-nodes" in WAYS[name].needs and spec.nodes - spec.spares < 3:
+        if "own-nodes" in way.needs and spec.nodes - spec.spares < 3:
             return "it needs 3 voters"
-        for need in WAYS[name].needs:
+        for need in way.needs:
             if need not in self._lacks:
                 self._lacks[need] = _PROBES[need]()
             if self._lacks[need] is not None:

@@ -17,7 +17,7 @@ from quorate.jepsen_like.nemesis.nemesis import StillDown
 from quorate.jepsen_like.record import FaultRecord
 
 from .cluster import RealCluster
-from .faults import WAYS, lane_of
+from .faults import WAYS, lane_of, ways_of
 from .injectors import HEAL_S, Strike
 
 LEADER_S = 5.0  # how long a fault of the leader waits for one
@@ -51,7 +51,7 @@ class RealNemesis:
             strike = Strike(cluster, fault, hurry or self._hurry)
             self.under_way.append(strike)
             self._note("fault", {"kind": fault.kind, "nodes": list(strike.nodes)})
-            await WAYS[fault.kind].inject(strike)
+            await ways_of(cluster.spec)[fault.kind].inject(strike)
             self._note("fault over", {"kind": fault.kind, "nodes": list(strike.nodes)})
             self.under_way.remove(strike)
             self._records.append(_record(strike, cluster.context.now))

@@ -23,6 +23,7 @@ from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import carry_out
 from quorate.presets import Preset, times_of
 
+from .attach.cluster import AttachedCluster
 from .cluster import RealCluster
 from .faults import choose, plan_faults
 from .machine import CallFailed
@@ -46,7 +47,7 @@ class RealRun:
 
     def __init__(self, spec: RealSpec) -> None:
         self.choice = choose(spec)
-        self.cluster = RealCluster(spec, self.choice.kinds)
+        self.cluster = (AttachedCluster if spec.attach else RealCluster)(spec, self.choice.kinds)
         self.spec = replace(spec, network=self.cluster.network.name)
         self.nemesis = RealNemesis(self.cluster)
         self.phase: Phase = "starting"
@@ -70,7 +71,7 @@ class RealRun:
                     task.cancel()
                 await asyncio.gather(work, checking, stopping, return_exceptions=True)
             self.phase = "checking"
-            logs = {name: machine.log() for name, machine in cluster.machines.items()}
+            logs = await cluster.collect()
         return await asyncio.to_thread(self._judged, finished, logs)
 
     async def _work(self) -> None:
@@ -79,6 +80,8 @@ class RealRun:
         operations = workload.plan(
             Stream(spec.seed, "operations"), spec.names, spec.time_s + OVERTIME_S, spec.rate
         )
+        if cluster.key_prefix:
+            operations = tuple(replace(op, key=cluster.key_prefix + op.key) for op in operations)
         await workload.begin(context)
         context.started_s = context.now
         self.phase = "faults"
@@ -168,6 +171,8 @@ class RealRun:
                 verdicts.append(judge("errors", errors, 1, "undocumented errors"))
         if cluster.goals:
             verdicts.append(cluster.goals.verdict())
+        if cluster.doubts:
+            verdicts.append(judge("harness", [], 1, "it failed at the end of the run", doubts=cluster.doubts))
         if cluster.findings:
             verdicts.append(judge("nodes", cluster.findings, 1, "events that no fault explains"))
         injected = Counter(fault.kind for fault in faults)

@@ -1,12 +1,14 @@
 """What a real run is to do."""
 
 import shlex
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
+from pathlib import Path
 
 from quorate.core import ConfigError
 from quorate.jepsen_like.workloads import find_workload
 from quorate.presets import Preset
 
+from .attach.attachment import Attachment, read_attachment
 from .layout import PLACEHOLDERS, unknown_placeholders
 
 NODES_LIMIT = 25
@@ -19,6 +21,7 @@ class RealSpec:
     The seed decides the plans of faults and operations, but not what the processes make of them. The last `spares` of the
     nodes have no vote at first. `node_command` is a program to run on each machine, and `ready` its readiness probe.
     The run lasts until each group of faults has had its turn, or with `each_kind` each kind.
+    `attach` is the file of a cluster that already runs. It decides `nodes` and `network`.
     """
 
     workload: str = "registry"
@@ -33,8 +36,14 @@ class RealSpec:
     node_command: str = ""
     ready: str = ""
     each_kind: bool = False
+    attach: str = ""
+    attachment: Attachment | None = field(default=None, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        if self.attach:
+            self._attach()
+        elif self.network == "attach":
+            raise ConfigError("--network attach needs --attach FILE, which names the nodes and the hooks")
         if find_workload(self.workload).simulated_only:
             raise ConfigError(
                 f"the workload {self.workload} runs only in the simulation: use `quorate jepsen sim`"
@@ -56,17 +65,43 @@ class RealSpec:
         for option, text in (("--node-command", self.node_command), ("--ready", self.ready)):
             _check_template(option, text)
 
+    def _attach(self) -> None:
+        if self.network not in ("auto", "attach") or self.spares or self.node_command:
+            raise ConfigError(
+                "with --attach, the cluster already runs: leave out --network, --spares and --node-command"
+            )
+        attachment, workload = read_attachment(Path(self.attach)), find_workload(self.workload)
+        if workload.needs_node:
+            if not attachment.client_host or not all(node.name for node in attachment.nodes.values()):
+                raise ConfigError(
+                    f"the clients of {self.workload} join the cluster, so {self.attach} needs a name for each node, "
+                    "and a host in [clients] at which the nodes reach this computer"
+                )
+        elif workload.leaves == "fixed keys":
+            raise ConfigError(
+                f"{self.workload} could take the data of an earlier run for errors: set its attribute `leaves` "
+                "(docs/attach.md#what-a-run-writes)"
+            )
+        for name, value in (
+            ("attachment", attachment),
+            ("nodes", len(attachment.nodes)),
+            ("network", "attach"),
+        ):
+            object.__setattr__(self, name, value)
+
     @property
     def names(self) -> tuple[str, ...]:
+        if self.attachment is not None:
+            return tuple(self.attachment.nodes)
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
     def command(self) -> str:
         """Return the command that runs the same plans again."""
         parts = ["quorate", "jepsen", "run"]
-        for place, field in enumerate(fields(self)):
-            value = getattr(self, field.name)
-            if place < 6 or value != field.default:
-                option = "--" + field.name.removesuffix("_s").replace("_", "-")
+        for place, one in enumerate(fields(self)):
+            value = getattr(self, one.name)
+            if one.init and (place < 6 or value != one.default):
+                option = "--" + one.name.removesuffix("_s").replace("_", "-")
                 text = f"{value:g}" if isinstance(value, float) else str(value)
                 parts += [option] if value is True else [option, text]
         return shlex.join(parts)

@@ -11,7 +11,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Literal, TypeVar
 
 from quorate.consensus import OutcomeUnknown
 from quorate.core import QuorateError
@@ -74,6 +74,8 @@ class Workload(ABC):
     simulated_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True
     """If False, clients on real processes get no `Node`. They talk to the program of `command` or `--node-command`."""
+    leaves: ClassVar[Literal["nothing", "planned keys", "fixed keys"]] = "fixed keys"
+    """What a run leaves in an attached cluster. "planned keys": only data under `PlannedOp.key`, which gets a prefix."""
 
     @abstractmethod
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:

@@ -102,6 +102,7 @@ class GroupsWorkload(Workload):
 
     name = "groups"
     doc = "groups, publications and available names, whose conflicts are merged"
+    leaves = "nothing"
 
     def __init__(self) -> None:
         self._seats: dict[str, _Seat] = {}

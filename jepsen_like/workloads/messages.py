@@ -68,6 +68,7 @@ class MessagesWorkload(Workload):
 
     name = "messages"
     doc = "numbered messages, calls and monitors between all nodes, and processes that exit"
+    leaves = "nothing"
     untouched = ("disk", "rot")
 
     def __init__(self) -> None:

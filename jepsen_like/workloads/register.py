@@ -41,6 +41,7 @@ class RegisterWorkload(Workload):
 
     name = "register"
     doc = "reads, writes and compare-and-sets of keys in the store"
+    leaves = "planned keys"
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         writes = itertools.count(VALUES)

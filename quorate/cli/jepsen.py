@@ -223,6 +223,7 @@ def sim(
 
 @jepsen_app.command()
 def run(
+    context: typer.Context,
     workload: Annotated[
         str, typer.Option(help="What the clients do: a name from `workloads`, or your own module:Class.")
     ] = "registry",
@@ -251,6 +252,14 @@ def run(
             help="proxy needs no privileges, netns is Linux's own. auto prefers netns.", metavar="NAME"
         ),
     ] = "auto",
+    attach: Annotated[
+        str,
+        typer.Option(
+            help="Test a cluster that already runs, and write to it. The file names its nodes, and the commands for faults.",
+            metavar="FILE",
+            show_default=False,
+        ),
+    ] = "",
     seed: Annotated[int, typer.Option(help="Decides the plans of faults and operations.", metavar="N")] = 1,
     rate: Annotated[
         float, typer.Option(help="Operations per second, by all clients together.", metavar="N")
@@ -296,8 +305,22 @@ def run(
 
     load_all("--workload", [workload] if ":" in workload else [])
     spec = RealSpec(
-        workload, nodes, seed, faults, time_s, network, rate, preset, spares, node_command, ready, each_kind
+        workload,
+        nodes,
+        seed,
+        faults,
+        time_s,
+        network,
+        rate,
+        preset,
+        spares,
+        node_command,
+        ready,
+        each_kind,
+        attach,
     )
+    if spec.nodes != nodes and _was_given(context, "nodes"):
+        raise NoVerdict(f"{attach} has {spec.nodes} nodes, not {nodes}: leave out --nodes")
     raise typer.Exit(run_real(spec, report, junit, as_json=json))
 
 

@@ -29,7 +29,8 @@ class Progress:
         run = self._run
         if run.phase in ("starting", "checking"):
             return Text(f"{run.phase} ...")
-        table = Table("node", "state", "starts", "faults", box=None, pad_edge=False, header_style="bold")
+        state = "its client" if run.spec.attach else "state"
+        table = Table("node", state, "starts", "faults", box=None, pad_edge=False, header_style="bold")
         for name, machine in run.cluster.machines.items():
             kinds = [strike.fault.kind for strike in run.nemesis.under_way if name in strike.nodes]
             table.add_row(name, _state(machine), str(machine.boots), Text(", ".join(kinds), "magenta"))
@@ -91,6 +92,10 @@ def print_start(people: Console, run: RealRun) -> None:
             f"{count(len(run.choice.kinds), 'kind')} of faults, {spec.time_s:g} s"
         )
     )
+    if spec.attach:
+        people.print(
+            indented(Text(f"this run writes to the cluster of {spec.attach}, and injects faults into it"))
+        )
     by_reason: dict[str, list[str]] = {}
     for kind, reason in run.choice.left_out:
         by_reason.setdefault(reason, []).append(kind)
