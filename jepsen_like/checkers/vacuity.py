@@ -55,7 +55,7 @@ def check_evidence(
     elif faults and not after:
         doubts.append("nothing was acknowledged after the heal")
     summary = (
-        f"{len(faults):,} faults; {len(served):,} operations acknowledged, "
+        f"{len(faults):,} fault{'s' * (len(faults) != 1)}; {len(served):,} operations acknowledged, "
         f"{inside:,} during faults, {after:,} after the heal"
     )
     return judge("evidence", [], len(faults), summary, doubts=doubts)

@@ -9,7 +9,7 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Literal
+from typing import Literal, cast
 
 from quorate.consensus import DiskFailed
 from quorate.jepsen_like.nemesis import Fault, topology
@@ -357,8 +357,8 @@ async def _let_errors_arrive(strike: Strike) -> None:
 
 async def rot(strike: Strike) -> None:
     """Kill the nodes and damage their files. One that then refuses to start gets an empty directory, as its error advises."""
-    cluster, how = strike.cluster, strike.fault.kind.removeprefix("rot-")
-    assert how in ("flip", "cut", "lose", "tail")
+    cluster = strike.cluster
+    how = cast(Literal["flip", "cut", "lose", "tail"], strike.fault.kind.removeprefix("rot-"))
     said: dict[str, str] = {}
     with cluster.holding(strike.nodes):
         await asyncio.gather(*(machine.kill() for machine in strike.machines))

@@ -31,6 +31,6 @@ async def outcome_of(operation: Awaitable[Any]) -> Outcome:
         return "info", {"error": type(error).__name__}
 
 
-def _has_subclass(kind: type, name: str) -> bool:
+def _has_subclass(kind: type[object], name: str) -> bool:
     full = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
     return full == name or any(_has_subclass(below, name) for below in kind.__subclasses__())

@@ -44,8 +44,13 @@ class Progress:
     def _head(self) -> str:
         run = self._run
         time_s = run.cluster.context.now - run.cluster.context.started_s
-        phase = "" if run.phase == "faults" else f", {run.phase}"
-        return f"{time_s:.0f} of {run.spec.time_s:g} s{phase}, {count(len(run.nemesis.records), 'fault')}"
+        if run.phase != "faults":
+            when = f"{time_s:.0f} s, {run.phase}"
+        elif time_s > run.spec.time_s:
+            when = f"{time_s:.0f} s, last faults"
+        else:
+            when = f"{time_s:.0f} of {run.spec.time_s:g} s"
+        return f"{when}, {count(len(run.nemesis.records), 'fault')}"
 
     def _rates(self) -> str:
         context = self._run.cluster.context

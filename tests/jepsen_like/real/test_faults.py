@@ -2,6 +2,7 @@
 
 import itertools
 import shlex
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from quorate.jepsen_like.real.spec import RealSpec
 @pytest.fixture(autouse=True)
 def bare_computer(monkeypatch: pytest.MonkeyPatch) -> None:
     for tool in ("faketime", "strace", "tmpfs"):
-        monkeypatch.setitem(faults._PROBES, tool, lambda tool=tool: f"there is no {tool}")
+        monkeypatch.setitem(faults._PROBES, tool, partial(str, f"there is no {tool}"))
 
 
 def planned(seed: int, count: int, **fields: Any) -> dict[str, list[Fault]]:

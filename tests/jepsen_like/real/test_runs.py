@@ -32,9 +32,9 @@ QUORATE = [sys.executable, "-m", "quorate"]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def run(workload: str, faults: str, time_s: float = 2.0, **fields: Any) -> RunRecord:
+def run(workload: str, faults: str, time_s: float = 2.0, nodes: int = 3, **fields: Any) -> RunRecord:
     async def work() -> RunRecord:
-        return await RealRun(RealSpec(workload, **{"nodes": 3} | fields, faults=faults, time_s=time_s)).run()
+        return await RealRun(RealSpec(workload, nodes, faults=faults, time_s=time_s, **fields)).run()
 
     return asyncio.run(work())
 

@@ -17,8 +17,7 @@ from typing import Any, ClassVar
 from quorate.consensus.engines.pysyncobj.library import load_algorithm, require_library
 from quorate.core import Process, RemoteName, timeout
 from quorate.jepsen_like.simulation import SimEvent, Stream
-from quorate.jepsen_like.workloads import PlannedOp, RunContext
-from quorate.jepsen_like.workloads.base import Outcome, planned
+from quorate.jepsen_like.workloads import Outcome, PlannedOp, RunContext, planned
 from quorate.jepsen_like.workloads.register import NOTHING, RegisterWorkload
 from quorate.node import Node
 
