@@ -306,7 +306,8 @@ class Agent:
         context = self._context
         wall_s = wall_offset_s()
         if context.open_node is None:
-            return Status(context.now, wall_s, serves=True)
+            term = self._workload.led_term(context, context.here)
+            return Status(context.now, wall_s, serves=True, leads=term > 0, term=term)
         store = context.open_node.store
         found = store.status()
         beside_leader = context.layout.as_clients and found.leader == context.layout.server(context.here)

@@ -48,6 +48,8 @@ class RealSpec:
             raise ConfigError(
                 f"the workload {self.workload} runs only in the simulation: use `quorate jepsen sim`"
             )
+        if why := find_workload(self.workload).unavailable():
+            raise ConfigError(f"the workload {self.workload} cannot run: {why}")
         if not 1 <= self.nodes <= NODES_LIMIT:
             raise ConfigError(f"a real run has 1 to {NODES_LIMIT} nodes, not {self.nodes}")
         if not 0 <= self.spares < self.nodes:

@@ -97,7 +97,10 @@ class RunSpec:
     watchdog: bool = False
 
     def __post_init__(self) -> None:
-        find_workload(self.workload)
+        if find_workload(self.workload).real_only:
+            raise ConfigError(
+                f"the workload {self.workload} runs only on real processes: use `quorate jepsen run`"
+            )
         if min(self.members, self.spares) < 0 or self.members + self.spares >= self.nodes:
             raise ConfigError(
                 f"a run needs at least one voter, not {self.nodes} nodes with {self.members} members and {self.spares} spares"

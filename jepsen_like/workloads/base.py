@@ -72,6 +72,7 @@ class Workload(ABC):
     fatal: ClassVar[tuple[str, ...]] = ()
     untouched: ClassVar[tuple[str, ...]] = ()
     simulated_only: ClassVar[bool] = False
+    real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True
     """If False, clients on real processes get no `Node`. They talk to the program of `command` or `--node-command`."""
     leaves: ClassVar[Literal["nothing", "planned keys", "fixed keys"]] = "fixed keys"
@@ -84,6 +85,15 @@ class Workload(ABC):
     def command(self, context: RunContext, node: str) -> Sequence[str]:
         """Return the program that runs on a real machine, with the placeholders of `--node-command`. Empty: a `Node`."""
         return ()
+
+    @classmethod
+    def unavailable(cls) -> str | None:
+        """Return why this computer cannot run the program of `command`, and what would help. None if it can."""
+        return None
+
+    def led_term(self, context: RunContext, node: str) -> int:
+        """On a machine without a `Node`: return the term in which its program leads, or 0. Faults of the leader use it."""
+        return 0
 
     def enter(self, context: RunContext, node: str) -> None:
         """Prepare a node for its clients, after each of its starts."""
