@@ -48,14 +48,23 @@ WORKLOADS: dict[str, type[Workload]] = {
     )
 }
 
+CONTROLS = {
+    "etcd": "quorate.jepsen_like.real.controls.etcd:EtcdControl",
+    "erlang-global": "quorate.jepsen_like.real.controls.erlang:GlobalControl",
+    "pysyncobj": "quorate.jepsen_like.real.controls.pysyncobj:PySyncObjControl",
+}
+"""Workloads that test other systems, on real processes only. They import this package, so they are loaded on demand."""
+
 
 def find_workload(name: str) -> type[Workload]:
-    """Return one of `WORKLOADS`, or a class from another program: `shop.tests.faults:Orders`. Raises `ConfigError`."""
+    """Return one of `WORKLOADS` or `CONTROLS`, or a class such as `shop.tests.faults:Orders`. Raises `ConfigError`."""
     if name in WORKLOADS:
         return WORKLOADS[name]
-    module, colon, path = name.partition(":")
+    module, colon, path = CONTROLS.get(name, name).partition(":")
     if not (module and colon and path):
-        raise ConfigError(f"unknown workload {name!r}: use {', '.join(WORKLOADS)}, or module:Class")
+        raise ConfigError(
+            f"unknown workload {name!r}: use {', '.join([*WORKLOADS, *CONTROLS])}, or module:Class"
+        )
     try:
         found = attrgetter(path)(importlib.import_module(module))
     except (ImportError, AttributeError) as error:
@@ -66,6 +75,7 @@ def find_workload(name: str) -> type[Workload]:
 
 
 __all__ = [
+    "CONTROLS",
     "WITNESS_S",
     "WORKLOADS",
     "CrowdWorkload",

@@ -356,12 +356,12 @@ def list_faults(
 def list_workloads(
     json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
 ) -> None:
-    """List the workloads for `sim --workload`."""
-    from quorate.jepsen_like.workloads import WORKLOADS
+    """List the workloads for `--workload`."""
+    from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, find_workload
 
     from .output import print_json, print_rows
 
-    found = [(name, workload.doc) for name, workload in WORKLOADS.items()]
+    found = [(name, find_workload(name).doc) for name in (*WORKLOADS, *CONTROLS)]
     if json:
         print_json([{"workload": name, "doc": doc} for name, doc in found])
     else:
