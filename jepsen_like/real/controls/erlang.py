@@ -20,9 +20,9 @@ from quorate.jepsen_like.workloads import PlannedOp, RunContext, planned
 from .control import PEER_PORT, TRY_S, Connection, Control, NoAnswer, connected
 
 NAMES = 2
-HOLD_S = 0.3, 2.0  # for how long an owner lives
+HOLD_S = 0.5, 3.0  # for how long an owner lives
 CONFIRM_S = 0.1  # between two questions to an owner
-PATIENCE_S = 15.0  # of a client
+PATIENCE_S = 30.0  # of a client
 
 
 class GlobalControl(Control):

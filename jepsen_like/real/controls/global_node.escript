@@ -1,5 +1,5 @@
 #!/usr/bin/env escript
-%%! +S 1 +sbwt none -start_epmd false -epmd_module global_node -kernel net_ticktime 2
+%%! +S 1 +sbwt none -start_epmd false -epmd_module global_node -kernel net_setuptime 1
 
 %% A node of the control `erlang-global`. Arguments: LISTEN_HOST CLIENT_PORT OWN_NAME OTHER_NAME...
 %%
@@ -22,7 +22,7 @@ main([Host, Port | Names]) ->
     ok = file:write_file(Cookie, os:getenv("QUORATE_COOKIE")),
     ok = file:change_mode(Cookie, 8#600),
     ok = application:set_env(kernel, inet_dist_use_interface, Ip),
-    {ok, _} = net_kernel:start([Self, longnames]),
+    {ok, _} = net_kernel:start(Self, #{name_domain => longnames, net_ticktime => 2}),
     [spawn_link(fun() -> reconnect(Peer) end) || Peer <- Peers],
     Options = [{ip, Ip}, {packet, line}, {active, false}, {reuseaddr, true}, {backlog, 128}],
     {ok, Listener} = gen_tcp:listen(list_to_integer(Port), Options),
