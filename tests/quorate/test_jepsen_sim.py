@@ -21,7 +21,7 @@ from quorate.cli.jepsen import NO_VERDICT, sim
 from quorate.jepsen_like.nemesis import KINDS
 from quorate.jepsen_like.runs.runner import RunSpec
 from quorate.jepsen_like.verdict import judge
-from quorate.jepsen_like.workloads import WORKLOADS, RegistryWorkload
+from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, RegistryWorkload
 from tests.jepsen_like.runs.plants import PLANTS
 
 VALID, INVALID, UNKNOWN = 0, 1, 2
@@ -291,7 +291,7 @@ def test_kinds_of_faults_and_workloads_are_listed(capsys: pytest.CaptureFixture[
     assert main(["jepsen", "faults", "--json"]) == VALID
     assert [kind["kind"] for kind in json.loads(capsys.readouterr().out)] == list(KINDS)
     assert main(["jepsen", "workloads", "--json"]) == VALID
-    assert [one["workload"] for one in json.loads(capsys.readouterr().out)] == list(WORKLOADS)
+    assert [one["workload"] for one in json.loads(capsys.readouterr().out)] == [*WORKLOADS, *CONTROLS]
 
 
 def test_what_is_left_out_is_as_in_a_spec() -> None:
