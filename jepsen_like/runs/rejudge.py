@@ -15,7 +15,7 @@ from quorate.jepsen_like.linear import Model, Rules, check_linearizable, parse_h
 from quorate.jepsen_like.record import RunRecord, Window, worst
 from quorate.jepsen_like.report.excerpts import shown_windows
 from quorate.jepsen_like.verdict import Verdict, judge
-from quorate.jepsen_like.workloads import WORKLOADS, RunContext, find_workload
+from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, RunContext, find_workload
 
 from .runner import SERVED_MIN
 
@@ -41,7 +41,9 @@ def rejudge(
         raise HistoryError(
             f"its workload is {old.workload!r}, and loading that runs its code. If you trust it, name it with --workload."
         )
-    elif (workload is not None or old.workload in WORKLOADS) and "run" not in checkers:  # the run finished
+    elif (
+        workload is not None or old.workload in {*WORKLOADS, *CONTROLS}
+    ) and "run" not in checkers:  # the run finished
         verdicts, windows = _check(old, workload or old.workload)
     if "evidence" in checkers:
         verdicts.append(check_evidence(old.history, old.faults, ok_in_faults_min=SERVED_MIN))
