@@ -128,6 +128,7 @@ def test_json_is_one_document(bad: str, capsys: pytest.CaptureFixture[str]) -> N
     assert check(bad, "--model", "cas-register", "--initial", "0", "--json") == 1
     found = json.loads(capsys.readouterr().out)
     assert found.pop("steps") > 0 and found.pop("states") > 0
+    assert found["windows"][0].pop("candidates")
     why = "read 0, but the register can only be 1 here"
     assert found == {
         "file": bad,

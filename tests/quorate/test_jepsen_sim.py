@@ -18,7 +18,7 @@ import pytest
 from quorate.cli import main
 from quorate.cli.failures import INTERRUPTED
 from quorate.cli.jepsen import NO_VERDICT, sim
-from quorate.jepsen_like.nemesis import KINDS
+from quorate.jepsen_like.nemesis.kinds import ALL_KINDS
 from quorate.jepsen_like.runs.runner import RunSpec
 from quorate.jepsen_like.verdict import judge
 from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, RegistryWorkload
@@ -284,12 +284,13 @@ def test_a_file_that_is_no_saved_run_is_named(capsys: pytest.CaptureFixture[str]
 def test_kinds_of_faults_and_workloads_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["jepsen", "faults"]) == VALID
     text = shown(capsys)
-    assert all(f"{kind.group} {kind.name} {kind.doc}" in text for kind in KINDS.values())
+    for name, where in (("kill-one", "both"), ("crash-one", "sim"), ("rot-flip", "run")):
+        assert f"{ALL_KINDS[name].group} {name} {where} {ALL_KINDS[name].doc}" in text
     assert main(["jepsen", "workloads"]) == VALID
     text = shown(capsys)
     assert all(f"{name} {workload.doc}" in text for name, workload in WORKLOADS.items())
     assert main(["jepsen", "faults", "--json"]) == VALID
-    assert [kind["kind"] for kind in json.loads(capsys.readouterr().out)] == list(KINDS)
+    assert [kind["kind"] for kind in json.loads(capsys.readouterr().out)] == list(ALL_KINDS)
     assert main(["jepsen", "workloads", "--json"]) == VALID
     assert [one["workload"] for one in json.loads(capsys.readouterr().out)] == [*WORKLOADS, *CONTROLS]
 

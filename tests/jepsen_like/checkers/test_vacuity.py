@@ -29,7 +29,7 @@ def fault(from_s: float, until_s: float | None, evidence: int = 5, kind: str = "
 def test_a_run_that_was_served_in_faults_and_after_them_is_valid() -> None:
     verdict = check_evidence(served(1, 11, 12, 30), [fault(10, 20)], ok_in_faults_min=2)
     assert verdict.valid and verdict.checked == 1
-    assert verdict.summary == "1 faults; 4 operations acknowledged, 2 during faults, 1 after the heal"
+    assert verdict.summary == "1 fault; 4 operations acknowledged, 2 during faults, 1 after the heal"
 
 
 @pytest.mark.parametrize(
