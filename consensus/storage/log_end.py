@@ -29,8 +29,6 @@ from .segments import ADVICE
 
 PATH = "log-end"
 MARK_BYTES = 12
-SEARCHED_MARKS = 4096
-"""How many marks at the end of the file are tried, until one is valid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +46,7 @@ async def write_log_end(
     await replace_file(disk, PATH, encode_log_end(dir_id, end), synced)
 
 
-def read_log_end(disk: Disk, dir_id: bytes) -> LogEnd:
+def read_log_end(disk: Disk, dir_id: bytes, *, marks: bool = True) -> LogEnd:
     """Read the record and the last valid mark. Returns `LogEnd()` if the record is missing or damaged. Raises `OSError`."""
     if not disk.exists(PATH):
         return LogEnd()
@@ -56,7 +54,7 @@ def read_log_end(disk: Disk, dir_id: bytes) -> LogEnd:
     try:
         end = decode_log_end(dir_id, file.read(0, HEAD_BYTES))
         framing = Framing.of(dir_id, end.number, 0)
-        for offset in reversed(range(HEAD_BYTES, file.size(), MARK_BYTES)[-SEARCHED_MARKS:]):
+        for offset in reversed(range(HEAD_BYTES, file.size() if marks else 0, MARK_BYTES)):
             mark = file.read(offset, MARK_BYTES)
             size_bytes = int.from_bytes(mark[:8], "little")
             if size_bytes > end.size_bytes and mark == encode_mark(framing, size_bytes):

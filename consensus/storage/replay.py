@@ -62,14 +62,15 @@ class Replayed:
     leftovers: list[int] = field(default_factory=list)
 
 
-async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool) -> Replayed:
+async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool, marks: bool = True) -> Replayed:
     """Read all segments. Raises `LogCorrupt`, `NewerFormat`, `OSError`.
 
-    `must_exist`: this directory has held a log before, so an empty one means that the log was removed.
+    `must_exist`: this directory has held a log before, so an empty one means that the log was removed. Without `marks`, a log
+    that was not closed may end before its last sync.
     """
     numbers = [n for name in disk.list(DIRECTORY) if (n := segment_number(name)) is not None]
     reader = _Reader(disk, dir_id)
-    end = read_log_end(disk, dir_id)
+    end = read_log_end(disk, dir_id, marks=marks)
     last: Scan | None = None
     if numbers:
         if numbers[-1] < end.number:

@@ -158,16 +158,26 @@ class RaftStorage:
 async def read_storage(disk: Disk, dir_id: bytes, *, must_exist: bool) -> Recovered:
     """Read what `RaftStorage.open` would recover, and write nothing. The disk may be full or read-only.
 
-    `must_exist`: the directory has held a log. Raises `LogCorrupt`, `NewerFormat`, `OSError`.
+    This is the last resort, so a log that ends too early is read with a warning. A copy of the directory of a running node
+    may be like that. `must_exist`: the directory has held a log. Raises `LogCorrupt`, `NewerFormat`, `OSError`.
     """
-    return _recovered(*await _read(disk, SnapshotFiles(disk), dir_id, must_exist=must_exist))
+    try:
+        found = await _read(disk, SnapshotFiles(disk), dir_id, must_exist=must_exist)
+    except LogCorrupt as error:
+        found = await _read(disk, SnapshotFiles(disk), dir_id, must_exist=must_exist, marks=False)
+        logger.warning(
+            "%s ends at byte %s, before its last sync: the writes after that are lost",
+            error.path,
+            error.offset,
+        )
+    return _recovered(*found)
 
 
 async def _read(
-    disk: Disk, snapshots: SnapshotFiles, dir_id: bytes, *, must_exist: bool
+    disk: Disk, snapshots: SnapshotFiles, dir_id: bytes, *, must_exist: bool, marks: bool = True
 ) -> tuple[Replayed, Snapshot | None]:
     snapshot, problems = await snapshots.load_newest()
-    replayed = await read_log(disk, dir_id, must_exist=must_exist)
+    replayed = await read_log(disk, dir_id, must_exist=must_exist, marks=marks)
     _require_connected(replayed, snapshot, problems, disk.describe(DIRECTORY))
     return replayed, snapshot
 

@@ -94,7 +94,7 @@ def test_a_mark_reads_back_after_the_record_of_its_own_segment_only() -> None:
 
 def test_torn_marks_are_skipped() -> None:
     disk, mark = SimDisk(), bytes.fromhex(MARK)
-    torn = bytes(12) + b"\xff" * 12 + mark[:5]
+    torn = bytes(12 * 5000) + b"\xff" * 12 + mark[:5]
     disk.open("log-end", create=True).append(encode_log_end(DIR_ID, LogEnd(3)) + mark + torn)
     assert read_log_end(disk, DIR_ID) == LogEnd(3, 2000)
 

@@ -382,6 +382,31 @@ def test_a_log_whose_end_is_not_known_any_more_is_refused_but_can_be_recovered(h
     run(main())
 
 
+def test_a_log_that_ends_before_its_marks_is_refused_but_can_be_recovered(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """That is a copy of the directory of a running node, or a log that was cut after a kill."""
+
+    async def main() -> None:
+        disk = SimDisk("a")
+        opened = await written(disk, LOG[:5])
+        path = f"log/{disk.list('log')[-1]}"
+        size_bytes = len(disk.content(path))
+        opened.storage.write(hard_state=HardState(99, None))
+        await opened.storage.sync()
+        opened.storage.abandon()
+        disk = disk.kill()
+        disk.open(path).truncate(size_bytes)
+        assert state_of(await read_storage(disk, opened.data_dir.dir_id, must_exist=True)).log == tuple(
+            LOG[:5]
+        )
+        assert "the writes after that are lost" in caplog.text
+        with pytest.raises(LogCorrupt, match="bytes were synced"):
+            await open_storage(disk)
+
+    run(main())
+
+
 def damaged(disk: SimDisk, harm: str) -> None:
     match harm:
         case "first segment is missing":
