@@ -143,7 +143,7 @@ class RealCluster:
         self.context = HarnessContext(self._layout(), self)
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
-        environment = {**self._cookie(), "PYTHONPATH": os.pathsep.join(path)}
+        environment = {**self._settings(), "PYTHONPATH": os.pathsep.join(path)}
         if sys.dont_write_bytecode:  # each start of a node would compile the library again
             environment |= {
                 "PYTHONDONTWRITEBYTECODE": "",
@@ -175,8 +175,10 @@ class RealCluster:
             as_clients=runs_a_program(spec),
         )
 
-    def _cookie(self) -> dict[str, str]:
-        return {"QUORATE_COOKIE": secrets.token_hex(16)}
+    def _settings(self) -> dict[str, str | None]:
+        """A new cookie, and none of the user's settings, which may lead to a real cluster or its store."""
+        own = ("CLUSTER", "NODE", "SECOND_COOKIE", "STATES", "STORE", "TLS_CA", "TLS_CERT", "TLS_KEY")
+        return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": secrets.token_hex(16)}
 
     def _setup(self, name: str) -> Setup:
         spec, layout, host = self.spec, self.context.layout, self.network.listen_host(name)

@@ -37,7 +37,7 @@ class Surroundings:
     context: RealContext
     workspace: Workspace
     network: Backend
-    environment: Mapping[str, str]
+    environment: Mapping[str, str | None]
     read_journal: Callable[[], None]
     happened: Callable[[SimEvent], None]
 

@@ -41,7 +41,7 @@ class AttachedCluster(RealCluster):
         names = {short: node.name for short, node in self.hooks.attachment.nodes.items()}
         return replace(super()._layout(), names=names)
 
-    def _cookie(self) -> dict[str, str]:
+    def _settings(self) -> dict[str, str | None]:
         return {}
 
     def _setup(self, name: str) -> Setup:

@@ -18,6 +18,7 @@ from collections import defaultdict
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from quorate.jepsen_like.real.hosts.workspace import private_directory
 from quorate.jepsen_like.real.networks.backend import HarnessError
 
 from .attachment import NEEDS, Attachment
@@ -40,8 +41,8 @@ class Hooks:
 
     async def open(self) -> list[str]:
         """Undo the faults that an earlier run left behind. Returns a sentence for each."""
+        private_directory(self._file.parent, "XDG_STATE_HOME")  # the file holds commands
         try:
-            self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = self._lock.enter_context(self._file.with_suffix(".lock").open("w"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             with suppress(FileNotFoundError):

@@ -39,18 +39,19 @@ class ProcessGroup:
         workspace: Workspace,
         argv: Sequence[str],
         *,
-        env: Mapping[str, str],
+        env: Mapping[str, str | None],
         log: Path,
         pass_fds: Sequence[int] = (),
         cwd: Path | str | None = None,
     ) -> Self:
-        """Start `argv` with `env` added to this process's environment, and append its output to `log`.
+        """Start `argv` with `env` added to this process's environment (None removes a variable), and append its output to `log`.
 
         On Linux with `setpriv`, the leader dies with the calling thread. Raises `HarnessError`.
         """
         prefix = await asyncio.to_thread(_die_with_parent)
         value = secrets.token_hex(6)
-        environment = {**os.environ, **env, workspace.marker: value}
+        wanted = {**os.environ, **env, workspace.marker: value}
+        environment = {name: text for name, text in wanted.items() if text is not None}
         program = os.path.join(cwd or "", argv[0]) if os.sep in argv[0] else argv[0]
         if shutil.which(program, path=environment.get("PATH")) is None:
             raise HarnessError(f"Cannot start {argv[0]}: there is no such program.")

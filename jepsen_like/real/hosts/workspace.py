@@ -5,7 +5,7 @@ and `sweep` removes it with its processes. A process belongs to a workspace if o
 
 - Its environment has the workspace's marker, which descendants inherit.
 - The ledger has its id and its start time. This finds programs that overwrite their environment, as Redis does.
-- Its parent, or another process of its session, belongs to the workspace.
+- Its parent or the leader of its session belongs to the workspace. If that leader is gone, any process of the session counts.
 
 A process id alone proves nothing, because the system reuses it.
 """
@@ -109,7 +109,9 @@ def find_processes(marker: str, value: str | None, sessions: Collection[int]) ->
     while pending:
         process = pending.pop()
         found.add(process)
-        pending += relatives.pop(process.pid, []) + relatives.pop(session_of[process], [])
+        pending += relatives.pop(process.pid, [])
+        if not any(other.pid == session_of[process] and is_alive(other) for other in session_of):
+            pending += relatives.pop(session_of[process], [])
     return {process for process in found if is_alive(process)}
 
 
@@ -215,16 +217,22 @@ def _base() -> Path:
     temporary = Path(tempfile.gettempdir()).resolve()
     if _is_in_memory(temporary) and os.access("/var/tmp", os.W_OK):
         temporary = Path("/var/tmp").resolve()
-    base = temporary / f"quorate-jepsen-{os.geteuid()}"
+    return private_directory(temporary / f"quorate-jepsen-{os.geteuid()}", "TMPDIR")
+
+
+def private_directory(path: Path, variable: str) -> Path:
+    """Create a directory that only this user can use, or check that it is one. `variable` moves it. Raises `HarnessError`."""
     try:
         with suppress(FileExistsError):
-            base.mkdir(mode=0o700)
-        status = base.lstat()
+            path.mkdir(mode=0o700, parents=True)
+        status = path.lstat()
     except OSError as error:
-        raise HarnessError(f"Cannot create {base}: {error.strerror}. Set TMPDIR to another place.") from error
+        raise HarnessError(
+            f"Cannot create {path}: {error.strerror}. Set {variable} to another place."
+        ) from error
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
-        raise HarnessError(f"{base} is not a private directory of this user. Remove it, or set TMPDIR.")
-    return base
+        raise HarnessError(f"{path} is not a private directory of this user. Remove it, or set {variable}.")
+    return path
 
 
 def _is_in_memory(path: Path) -> bool:

@@ -105,3 +105,11 @@ def test_only_the_growth_of_a_counter_is_evidence(
 
     run(main())
     assert (tmp_path / "log").read_text().splitlines() == [command, "mend a b"]
+
+
+def test_commands_that_other_users_could_have_saved_are_not_run(tmp_path: Path) -> None:
+    shared = Path(os.environ["XDG_STATE_HOME"]) / "quorate"
+    shared.mkdir(parents=True)
+    shared.chmod(0o777)
+    with pytest.raises(HarnessError, match="not a private directory"):
+        run(hooks_in(tmp_path).open())

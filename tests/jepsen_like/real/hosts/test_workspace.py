@@ -104,3 +104,21 @@ def test_a_base_directory_that_others_can_write_is_refused(workspace: Workspace)
         pass
     with pytest.raises(HarnessError, match="not a private directory"):
         sweep()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("workspace")
+def test_a_foreign_shell_survives_although_its_child_has_the_marker() -> None:
+    with Workspace() as mine:
+        script = f"{mine.marker}=x sh -c 'echo $$; exec sleep 600'; read line; echo $line"
+        shell = subprocess.Popen(
+            ["sh", "-c", script],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        assert shell.stdout
+        child = int(shell.stdout.readline())
+    assert shell.communicate("survived\n")[0] == "survived\n"
+    assert alive([child]) == []
