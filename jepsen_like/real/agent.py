@@ -45,6 +45,7 @@ from quorate.node import Node
 
 from .hosts.clocks import repair_sleep
 from .hosts.disks import allow_tracing
+from .hosts.processes import die_with_parent
 from .journal import JournalWriter
 from .layout import Layout, RealContext, wall_offset_s
 from .probes import until_ready
@@ -180,8 +181,10 @@ class Agent:
         failure = asyncio.create_task(self._failure())
         await asyncio.wait([failure, asyncio.create_task(terminated.wait())], return_when="FIRST_COMPLETED")
         if not failure.done() and context.open_node is not None:
-            with suppress(StoreError):
+            try:
                 log.info("drained: %s", await context.open_node.drain(DRAIN_S))
+            except StoreError as error:  # another fault may keep it from the store
+                log.warning("not drained: %s", error)
         for task in self._tasks:
             task.cancel()
         await asyncio.sleep(0)
@@ -194,7 +197,7 @@ class Agent:
     async def _open(self) -> None:
         setup, layout = self._setup, self._context.layout
         if setup.program:
-            self._program = await asyncio.create_subprocess_exec(*setup.program)
+            self._program = await asyncio.create_subprocess_exec(*die_with_parent(), *setup.program)
             await until_ready(setup.probe, self._program)
         if self._workload.needs_node:
             keeping: dict[str, Any] = {
@@ -230,7 +233,8 @@ class Agent:
             await self._context.open_node.close()
         if self._program is not None and self._program.returncode is None:
             self._program.terminate()
-            await self._program.wait()
+            if (code := await self._program.wait()) not in (0, -signal.SIGTERM, 128 + signal.SIGTERM):
+                raise ChildProcessError(f"{self._setup.program[0]} exited with code {code} after SIGTERM")
 
     def _event(self, kind: str, error: Exception | None = None) -> None:
         detail = "" if error is None else f"{type(error).__name__}: {error}"

@@ -16,6 +16,7 @@ from quorate.jepsen_like.nemesis import Fault, topology
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
 
 from .cluster import RealCluster
+from .hosts.clocks import FakeClock
 from .hosts.damage import damage
 from .hosts.disks import SyscallFault
 from .layout import wall_offset_s
@@ -276,6 +277,11 @@ async def wall_clock(strike: Strike) -> None:
     (machine,), fault = strike.machines, strike.fault
     clock, strobe = machine.clock, fault.kind == "clock-strobe"
     assert clock is not None
+
+    def reaches_all() -> bool:
+        pids = machine.pids()
+        return len(pids) > 1 and FakeClock.reaches(pids)
+
     wrong, seen_s = False, 0.0
 
     async def look() -> None:
@@ -283,8 +289,12 @@ async def wall_clock(strike: Strike) -> None:
         status = machine.status
         if status.at_s > max(seen_s, strike.began_s):
             seen_s = status.at_s
-            strike.evidence += abs(status.wall_s - wall_offset_s() - fault.amount) < abs(fault.amount) / 4
-        strike.detail = f"its agent read the wrong time in {strike.evidence} checks"
+            if abs(status.wall_s - wall_offset_s() - fault.amount) < abs(fault.amount) / 4:
+                if strike.cluster.context.layout.as_clients and not await asyncio.to_thread(reaches_all):
+                    strike.detail = strike.detail or "the program has not loaded libfaketime"
+                else:
+                    strike.evidence += 1
+                    strike.detail = f"its agent read the wrong time in {strike.evidence} checks"
         wrong = not (strobe and wrong)
         clock.set(fault.amount if wrong else 0.0)
 

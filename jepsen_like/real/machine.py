@@ -23,6 +23,7 @@ from .layout import RealContext
 from .networks.backend import Backend
 
 AGENT = "quorate.jepsen_like.real.agent"
+SEARCH_S = 0.5  # between two searches for the processes of a program, which read the whole table of processes
 LOG_LIMIT_BYTES = 4 << 20
 
 
@@ -66,6 +67,7 @@ class Machine:
         self._orders: asyncio.StreamWriter | None = None
         self._watching: asyncio.Task[None] | None = None
         self._killed_s: float | None = None
+        self._searched_s = -SEARCH_S
         self._calls: dict[int, asyncio.Future[Any]] = {}
         self._ids = itertools.count()
 
@@ -145,6 +147,10 @@ class Machine:
             await asyncio.shield(self._watching)
 
     async def pause(self) -> None:
+        now_s = self._around.context.now
+        if self._process is not None and self._setup.program and now_s >= self._searched_s + SEARCH_S:
+            self._searched_s = now_s
+            await self._process.find_descendants()
         if self._process is not None:
             self._process.pause()
             self.paused = True
@@ -171,11 +177,10 @@ class Machine:
         self._process, self.paused = None, False
         if self._killed_s is not None:
             self._ended("killed", at_s=self._killed_s)
+        elif code and self.end is not None and self.end.kind == "stopped":  # it reports that before it closes
+            self.end = replace(self.end, kind="failed", detail=self._exit_of(code))
         else:
-            last_line = self.log().rstrip().rpartition("\n")[2]
-            self._ended(
-                "failed" if self.ready else "refused", f"its process exited with code {code}: {last_line}"
-            )
+            self._ended("failed" if self.ready else "refused", self._exit_of(code))
         assert self._orders is not None
         self._orders.close()
         calls, self._calls = self._calls, {}
@@ -183,6 +188,9 @@ class Machine:
             if not call.done():
                 call.set_exception(NodeDied(f"{self.name} exited before the work was done"))
                 call.exception()  # the caller need not await it
+
+    def _exit_of(self, code: int) -> str:
+        return f"its process exited with code {code}: " + self.log().rstrip().rpartition("\n")[2]
 
     def _ended(self, kind: EventKind, detail: str = "", at_s: float | None = None) -> None:
         self.ready = False

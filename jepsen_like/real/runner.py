@@ -7,15 +7,18 @@ nodes or the workload are to blame, and `unknown` if it was interrupted or the h
 """
 
 import asyncio
+import threading
 from collections import Counter
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Literal
+from functools import partial
+from typing import Any, Literal, TypeVar
 
 from quorate.core import ConfigError
 from quorate.jepsen_like.checkers import check_evidence
-from quorate.jepsen_like.history import History, HistoryError
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import RunRecord, Window
 from quorate.jepsen_like.runs.runner import AFTER_S, SERVED_MIN, told
 from quorate.jepsen_like.simulation import Stream
@@ -39,6 +42,8 @@ SETTLE_S = 300.0  # for the workload's last probes and reads
 CHECK_S = 5.0  # between two checks of the history so far
 READS = 10  # tries to read the background writes
 
+T = TypeVar("T")
+
 Phase = Literal["starting", "faults", "healing", "settling", "checking"]
 
 
@@ -57,11 +62,12 @@ class RealRun:
         self._time_s = spec.time_s  # until the heal
 
     async def run(self, stop: asyncio.Event | None = None) -> RunRecord:
-        """Run and judge. Setting `stop` ends the run early. Raises `HarnessError` if the cluster does not start."""
+        """Run and judge. Setting `stop` ends the run early, and again the checkers. Raises `HarnessError` if the cluster does not start."""
+        stop = stop or asyncio.Event()
         async with self.cluster as cluster:
             work = asyncio.create_task(self._work())
             checking = asyncio.create_task(self._check_so_far())
-            stopping = asyncio.create_task((stop or asyncio.Event()).wait())
+            stopping = asyncio.create_task(stop.wait())
             try:
                 ends: list[asyncio.Future[Any]] = [work, stopping, cluster.failure]
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -72,7 +78,9 @@ class RealRun:
                 await asyncio.gather(work, checking, stopping, return_exceptions=True)
             self.phase = "checking"
             logs = await cluster.collect()
-        return await asyncio.to_thread(self._judged, finished, logs)
+        stop.clear()
+        history = cluster.context.history
+        return self._record(history, *await self._checked(history, stop, finished=finished), logs)
 
     async def _work(self) -> None:
         spec, cluster, nemesis = self.spec, self.cluster, self.nemesis
@@ -82,7 +90,7 @@ class RealRun:
         )
         if cluster.key_prefix:
             operations = tuple(replace(op, key=cluster.key_prefix + op.key) for op in operations)
-        await workload.begin(context)
+        await _within(SETTLE_S, workload.begin(context), "the workload's preparation was not done")
         context.started_s = context.now
         self.phase = "faults"
         async with asyncio.TaskGroup() as group:
@@ -125,8 +133,8 @@ class RealRun:
         while True:
             await asyncio.sleep(pause_s)
             began_s = cluster.context.now
-            with suppress(HistoryError):  # the final check reports it
-                self.so_far = await asyncio.to_thread(check, list(cluster.context.entries))
+            with suppress(Exception):  # only the final check decides anything
+                self.so_far = await _in_background(partial(check, list(cluster.context.entries)))
             pause_s = max(CHECK_S, 20 * (cluster.context.now - began_s))  # the nodes need the processors
 
     def _finished(self, work: "asyncio.Task[None]") -> bool:
@@ -154,21 +162,38 @@ class RealRun:
             )
         return error is None and work.done()
 
-    def _judged(self, finished: bool, logs: dict[str, str]) -> RunRecord:
-        spec, cluster, faults = self.spec, self.cluster, self.nemesis.records
-        history, verdicts = cluster.context.history, self._verdicts
-        windows: list[Window] = []
-        if finished:
-            found, windows = cluster.workload.check(cluster.context)
-            verdicts[:0] = found
-            if self.choice.kinds:
-                verdicts.append(check_evidence(history, faults, ok_in_faults_min=SERVED_MIN))
+    async def _checked(
+        self, history: History, stop: asyncio.Event, *, finished: bool
+    ) -> tuple[list[Verdict], list[Window]]:
+        """Return what the workload's checkers say. If they fail or are interrupted, the run is unknown, but not lost."""
+        workload, context = self.cluster.workload, self.cluster.context
+
+        def check() -> tuple[list[Verdict], list[Window]]:
+            if finished:
+                return workload.check(context)
+            errors = judge("errors", context.surprises, 1, "undocumented errors")
+            return [one for one in (*workload.check_so_far(history), errors) if one.outcome == "invalid"], []
+
+        checking, stopping = _in_background(check), asyncio.create_task(stop.wait())
+        ends: list[asyncio.Future[Any]] = [checking, stopping]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        stopping.cancel()
+        if checking.cancel():
+            doubt = "they were interrupted"
+        elif (error := checking.exception()) is not None:
+            doubt = told(error)
         else:
-            verdicts += [
-                verdict for verdict in cluster.workload.check_so_far(history) if verdict.outcome == "invalid"
-            ]
-            if errors := cluster.context.surprises:
-                verdicts.append(judge("errors", errors, 1, "undocumented errors"))
+            verdicts, windows = checking.result()
+            if finished and self.choice.kinds:
+                verdicts.append(check_evidence(history, self.nemesis.records, ok_in_faults_min=SERVED_MIN))
+            return verdicts, windows
+        return [judge("checkers", [], 1, "the workload's checkers did not finish", doubts=[doubt])], []
+
+    def _record(
+        self, history: History, verdicts: list[Verdict], windows: list[Window], logs: dict[str, str]
+    ) -> RunRecord:
+        spec, cluster, faults = self.spec, self.cluster, self.nemesis.records
+        verdicts += self._verdicts
         if cluster.goals:
             verdicts.append(cluster.goals.verdict())
         if cluster.doubts:
@@ -199,6 +224,21 @@ class RealRun:
         )
 
 
+def _in_background(work: Callable[[], T]) -> "asyncio.Future[T]":
+    """Run a user's checker in a thread that the process does not wait for at its end, since it may never return."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:  # noqa: BLE001 -- the caller gets it
+            result.set_exception(error)
+
+    threading.Thread(target=run, name="checker", daemon=True).start()
+    return asyncio.wrap_future(result)
+
+
 async def _within(limit_s: float, work: Awaitable[None], problem: str) -> None:
     limit = asyncio.timeout(limit_s)
     try:
@@ -206,5 +246,5 @@ async def _within(limit_s: float, work: Awaitable[None], problem: str) -> None:
             await work
     except TimeoutError:
         if limit.expired():
-            raise TimeoutError(f"{problem} {limit_s:g} s after the heal") from None
+            raise TimeoutError(f"{problem} after {limit_s:g} s") from None
         raise

@@ -60,6 +60,8 @@ class Ledger(Singleton[list[int]]):
         """Add an id, and return the number of ids."""
         self._tell(f"begin {id_}")
         for step in range(STEPS):  # a pause may begin between any two of them
+            if self.context.real:
+                asyncio.get_running_loop().call_soon(self._lease_has_just_ended)  # then no step may follow
             await asyncio.sleep(0)
             self._tell(f"step {step} of {id_}")
         ids = [*self._ids, id_]
@@ -86,15 +88,21 @@ class Ledger(Singleton[list[int]]):
         """Record an effect.
 
         A real process can be paused in the middle of a step, and outlast its lease there. No library can prevent the effect
-        of that step, only the fence can. So the first effect after the end of the lease counts as refused. A second does not.
+        of that step, only the fence can. So an effect counts as refused if it is the first to notice the end of the lease.
         """
         context, now_s = self.context, self.context.now
         here = context.short(self.pid.node)
-        outcome: Completion = "ok"
-        if context.real and not self._overtaken and not context.node(here).store.session.valid():
-            self._overtaken, outcome = True, "fail"
+        outcome: Completion = "fail" if context.real and self._lease_has_just_ended() else "ok"
         value = {"fence": self.fence, "owner": f"{here}#{self.pid.creation}", "what": what}
         context.note("world", "effect", str(self.name), value, type_=outcome, at_s=now_s)
+
+    def _lease_has_just_ended(self) -> bool:
+        """Return True the first time that this is called without a session."""
+        node = self.context.node(self.context.short(self.pid.node))
+        if self._overtaken or node.store.session.valid():
+            return False
+        self._overtaken = True
+        return True
 
 
 class SingletonsWorkload(Workload):

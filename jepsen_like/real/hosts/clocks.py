@@ -9,6 +9,8 @@ import select
 import sys
 import sysconfig
 import time
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from quorate.jepsen_like.real.networks.backend import HarnessError
@@ -40,6 +42,15 @@ class FakeClock:
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # the fix disturbs timed waits, which the GIL uses
             "NO_FAKE_STAT": "1",
         }
+
+    @staticmethod
+    def reaches(pids: Sequence[int]) -> bool:
+        """Return whether all these processes have loaded libfaketime. Blocks."""
+        for pid in pids:
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
+                if (maps := Path(f"/proc/{pid}/maps").read_text()) and "libfaketime" not in maps:
+                    return False
+        return True
 
     def set(self, offset_s: float) -> None:
         """Set the offset atomically. The next reading of the clock has it."""

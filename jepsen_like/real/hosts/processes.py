@@ -16,7 +16,7 @@ from typing import Self
 
 import psutil
 
-from quorate.jepsen_like.real.hosts.workspace import Workspace, find_processes, kill_processes
+from quorate.jepsen_like.real.hosts.workspace import Workspace, find_processes, is_alive, kill_processes
 from quorate.jepsen_like.real.networks.backend import HarnessError
 
 
@@ -28,6 +28,7 @@ class ProcessGroup:
         self._leader = leader
         self._find = functools.partial(find_processes, marker, value, {leader.pid})
         self._paused = False
+        self._descendants: set[psutil.Process] = set()
         self._exit: Future[int] = Future()
         self._exit.set_running_or_notify_cancel()  # from now on, a cancelled waiter cannot cancel it
         # A thread reaps the leader, because the workspace may kill it after the event loop has closed.
@@ -48,7 +49,7 @@ class ProcessGroup:
 
         On Linux with `setpriv`, the leader dies with the calling thread. Raises `HarnessError`.
         """
-        prefix = await asyncio.to_thread(_die_with_parent)
+        prefix = await asyncio.to_thread(die_with_parent)
         value = secrets.token_hex(6)
         wanted = {**os.environ, **env, workspace.marker: value}
         environment = {name: text for name, text in wanted.items() if text is not None}
@@ -98,26 +99,35 @@ class ProcessGroup:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, signal.SIGTERM)
 
+    async def find_descendants(self) -> None:
+        """Let `pause` reach those that have left the process group by now, as the children of `timeout` do."""
+        self._descendants = await asyncio.to_thread(self._find)
+
     def pause(self) -> None:
-        """Send SIGSTOP to the group. A descendant that made a process group of its own keeps running."""
+        """Send SIGSTOP to the process group, and to the descendants that were found."""
         self._paused = True
-        self._signal_group(signal.SIGSTOP)
+        self._signal_all(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Send SIGCONT to the group."""
+        """Send SIGCONT to the same."""
         self._paused = False
-        self._signal_group(signal.SIGCONT)
+        self._signal_all(signal.SIGCONT)
 
     def stopped(self) -> bool:
-        """Return whether the system reports the leader as stopped. That takes a moment after `pause`."""
-        if not self.running:
-            return False
+        """Return whether the system reports all of them as stopped. That takes a moment after `pause`."""
+        # A traced process has the same state when it is paused and when it waits for its tracer.
+        states = {psutil.STATUS_STOPPED, *([psutil.STATUS_TRACING_STOP] if self._paused else [])}
         try:
-            status = psutil.Process(self.pid).status()
+            processes = [psutil.Process(self.pid), *filter(is_alive, self._descendants)]
+            return self.running and all(process.status() in states for process in processes)
         except psutil.Error:
             return False
-        # A traced process has the same state when it is paused and when it waits for its tracer.
-        return status == psutil.STATUS_STOPPED or (self._paused and status == psutil.STATUS_TRACING_STOP)
+
+    def _signal_all(self, number: signal.Signals) -> None:
+        self._signal_group(number)
+        for process in self._descendants:
+            with suppress(psutil.Error):
+                process.send_signal(number)
 
     def _signal_group(self, number: signal.Signals) -> None:
         if self.running:  # afterwards the id may be another process's
@@ -150,7 +160,7 @@ def failure_of(argv: Sequence[str]) -> str | None:
 
 
 @functools.cache
-def _die_with_parent() -> tuple[str, ...]:
+def die_with_parent() -> tuple[str, ...]:
     """Return a prefix for commands. Python's own way, `preexec_fn`, can deadlock in a process with threads."""
     prefix = (shutil.which("setpriv") or "setpriv", "--pdeathsig", "KILL", "--")
     return () if failure_of([*prefix, "true"]) else prefix

@@ -53,9 +53,13 @@ async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
     print_start(people, run)
     running = asyncio.create_task(run.run(stop))
 
+    interrupted = False
+
     def interrupt() -> None:
-        if run.phase == "starting" and not stop.is_set():  # there is nothing to report yet
+        nonlocal interrupted
+        if run.phase == "starting" and not interrupted:  # there is nothing to report yet
             running.cancel()
+        interrupted = True
         stop.set()
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -68,7 +72,7 @@ async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
         print(sentence, file=sys.stderr)
     if running.cancelled():
         raise KeyboardInterrupt
-    return running.result(), stop.is_set()
+    return running.result(), interrupted
 
 
 async def _show(run: RealRun, people: Console) -> None:

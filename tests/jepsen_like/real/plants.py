@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 import urllib.request
 from collections.abc import Sequence
 from typing import Any
@@ -13,6 +14,7 @@ from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import Outcome, PlannedOp, RunContext, StoreWorkload, Workload, planned
 from quorate.jepsen_like.workloads.register import NOTHING
+from quorate.jepsen_like.workloads.singletons import Ledger, SingletonsWorkload
 
 
 class StaleReads(StoreWorkload):
@@ -73,3 +75,36 @@ class Pages(Workload):
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         served = sum(pair.outcome == "ok" for pair in context.history.pairs("get"))
         return [judge("pages", [], served, f"{served} pages")], []
+
+
+class BrokenChecker(StoreWorkload):
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        raise KeyError("balance")
+
+
+class StallingLedger(Ledger):
+    """On n1, once, the process stands still between two steps of a call, for longer than its lease."""
+
+    stalled = False
+
+    def _tell(self, what: str) -> None:
+        super()._tell(what)
+        late = self.context.now > Stalling.entered_s + 3.0
+        if (
+            what.startswith("step 2")
+            and late
+            and self.context.short(self.pid.node) == "n1"
+            and not StallingLedger.stalled
+        ):
+            StallingLedger.stalled = True
+            asyncio.get_running_loop().call_soon(time.sleep, 10.0)
+
+
+class Stalling(SingletonsWorkload):
+    ledger = StallingLedger
+    keys = tuple(f"ledger/{number}" for number in range(24))
+    entered_s = 0.0
+
+    def enter(self, context: RunContext, node: str) -> None:
+        Stalling.entered_s = context.now
+        super().enter(context, node)

@@ -17,6 +17,7 @@ import pytest
 
 from quorate.cli import main
 from quorate.jepsen_like.real import injectors
+from quorate.jepsen_like.real.hosts.clocks import FakeClock
 from quorate.jepsen_like.real.hosts.workspace import is_alive, sweep
 from quorate.jepsen_like.real.networks.backend import HarnessError, Link, Shape
 from quorate.jepsen_like.real.networks.proxy import ProxyNetwork
@@ -28,6 +29,16 @@ from quorate.jepsen_like.verdict import Verdict
 ROOT = Path(__file__).parents[3]
 PLANTS = "tests.jepsen_like.real.plants"
 QUORATE = [sys.executable, "-m", "quorate"]
+
+EVASIVE = """
+import os, signal, socket, sys
+os.setpgid(0, 0)
+signal.signal(signal.SIGCONT, lambda *_: print("continued", flush=True))
+signal.signal(signal.SIGTERM, lambda *_: os._exit(3))
+server = socket.create_server((sys.argv[1], int(sys.argv[2])))
+while True:
+    signal.pause()
+"""
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -130,6 +141,46 @@ def test_a_program_that_does_not_start_is_an_error_with_its_output() -> None:
     command = shlex.join([sys.executable, "-c", "raise SystemExit('no licence')"])
     with pytest.raises(HarnessError, match=r"(?s)n1 did not start: .*exited with code 1.*no licence"):
         run("store", "none", nodes=1, node_command=command)
+
+
+@pytest.mark.long
+def test_faults_that_miss_the_program_are_no_evidence_and_its_crash_at_sigterm_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The program leaves the process group and libfaketime behind, and notes when it was stopped."""
+    script = tmp_path / "program.py"
+    script.write_text(EVASIVE)
+    monkeypatch.setattr(injectors, "PATIENCE_S", 5.0)
+    clock = FakeClock.unavailable() is None
+    record = run(
+        f"{PLANTS}:Pages",
+        "pause-one,restart-drain" + ",clock-jump" * clock,
+        1.0,
+        nodes=1,
+        node_command=f"env -u LD_PRELOAD {sys.executable} {script} {{listen_host}} {{port}}",
+    )
+    assert "continued" in record.logs["n1"]
+    assert "exited with code 3 after SIGTERM" in verdict(record, "nodes").problems[0]
+    without = {fault.kind for fault in record.faults if not fault.evidence}
+    assert without == {"restart-drain", *["clock-jump"] * clock}
+
+
+@pytest.mark.long
+def test_a_checker_that_fails_does_not_lose_the_run() -> None:
+    record = run(f"{PLANTS}:BrokenChecker", "none", 0.5, nodes=1)
+    assert record.outcome == "unknown" and len(record.history)
+    assert "KeyError: 'balance' in check" in verdict(record, "checkers").summary
+
+
+@pytest.mark.long
+def test_a_step_that_begins_after_the_end_of_its_lease_is_convicted() -> None:
+    options = f"--workload {PLANTS}:Stalling --nodes 3 --time 14 --rate 40 --faults none".split()
+    planted = [sys.executable, "-m", "tests.planted", "with", "gate-left-open", "--"]
+    done = subprocess.run(
+        [*planted, *QUORATE, "jepsen", "run", *options], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert re.search(r"fence\s+\d+\s+was\s+accepted", done.stdout)
 
 
 @contextmanager
