@@ -83,10 +83,8 @@ async def _show(run: RealRun, people: Console) -> None:
                 live.update(progress.picture(), refresh=True)
                 await sleep(clock, PICTURE_S)
     while True:
-        for _ in range(round(LINE_S)):
-            await sleep(clock, 1.0)
-            line = progress.line()
-        print(line, file=sys.stderr, flush=True)
+        await sleep(clock, LINE_S)
+        print(progress.line(), file=sys.stderr, flush=True)
 
 
 def _write(path: Path, text: str) -> None:

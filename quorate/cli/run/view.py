@@ -56,6 +56,8 @@ class Progress:
         context = self._run.cluster.context
         entries, self._counted = context.entries[self._counted :], len(context.entries)
         self._outcomes.update(op.type for op in entries if isinstance(op.process, int))
+        if not self._earlier:
+            self._earlier.append((context.started_s, Counter()))
         self._earlier.append((context.now, self._outcomes.copy()))
         while len(self._earlier) > 2 and self._earlier[1][0] < context.now - RATE_S:
             self._earlier.popleft()
