@@ -17,6 +17,7 @@ class Verdict:
     """The result of a checker. `checked` counts the facts that it rests on; `summary` is one readable line.
 
     `problems` is empty if the verdict is valid. Otherwise it lists what is wrong, or why the outcome is unknown.
+    A verdict is true only if it is valid, so `assert checker(history)` works.
     """
 
     checker: str
@@ -28,6 +29,9 @@ class Verdict:
     @property
     def valid(self) -> bool:
         return self.outcome == "valid"
+
+    def __bool__(self) -> bool:
+        return self.valid
 
     def __str__(self) -> str:
         lines = [f"{self.checker}: {self.outcome}: {self.summary}", *(f"  {text}" for text in self.problems)]

@@ -36,12 +36,16 @@ class LinearResult:
     """The verdict, a window for each key without an order (the first few only), and the cost.
 
     `steps` is the number of configurations tried, and `states` the largest number of them held in memory.
+    The result is true only if its verdict is valid.
     """
 
     verdict: Verdict
     windows: tuple[Window, ...] = ()
     steps: int = 0
     states: int = 0
+
+    def __bool__(self) -> bool:
+        return self.verdict.valid
 
 
 def check_linearizable(
