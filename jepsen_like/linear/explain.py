@@ -168,9 +168,11 @@ def _expectation(cut: Sequence[Operation], culprit: Operation, model: Model, bud
 
 def _only(operation: Operation, possible: Sequence[State], model: Model) -> str:
     shown = sorted(model.show(state) for state in possible[:SHOWN])
-    if len(possible) > SHOWN:
-        shown.append("others")
     options = shown[0] if len(shown) == 1 else f"{', '.join(shown[:-1])} or {shown[-1]}"
+    if len(possible) > SHOWN:
+        return (
+            f"{operation.effect.text}, which fits no state that {model.noun} can have here, such as {options}"
+        )
     return f"{operation.effect.text}, but {model.noun} can only be {options} here"
 
 

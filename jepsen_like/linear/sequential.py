@@ -14,6 +14,7 @@ Pure.
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any
 
+from quorate.core import ConfigError
 from quorate.jepsen_like.history import Pair
 
 from .models import Effect, Model, Refusal, Rules, State, freeze, show_value, value_of
@@ -34,6 +35,16 @@ def sequential_model(
     """
     readers = dict(reads or {})
 
+    def write(f: str, state: State, value: object) -> tuple[State, object]:
+        result: Any = writes[f](state, value)
+        match result:
+            case (after, reply):
+                return after, reply
+            case _:
+                raise ConfigError(
+                    f"the write {f!r} of the model {name} must return (next state, reply), not {result!r:.80}"
+                )
+
     def effect(pair: Pair, rules: Rules) -> Effect | None:
         f, value, answered = pair.invoked.f, pair.invoked.value, pair.outcome == "ok"
         only_reads = f in readers
@@ -42,7 +53,7 @@ def sequential_model(
         seen = freeze(value_of(pair)) if answered else None
 
         def step(state: State) -> State:
-            after, reply = (state, readers[f](state, value)) if only_reads else writes[f](state, value)
+            after, reply = (state, readers[f](state, value)) if only_reads else write(f, state, value)
             recorded = value if reply is None else reply  # as `History.complete` does
             return after if not answered or freeze(recorded) == seen else Refusal.NOW
 

@@ -109,8 +109,7 @@ def test_a_stale_read_comes_with_what_it_missed() -> None:
 def test_many_possible_values_are_not_all_listed() -> None:
     writes: list[tuple[str, int, str, object]] = [("invoke", n, "write", n) for n in range(1, 6)]
     window = window_of("cas-register", *writes, ("invoke", 9, "read", None), ("ok", 9, "read", 7), initial=0)
-    assert window.why.startswith("read 7, but the register can only be ")
-    assert window.why.endswith(" or others here")
+    assert window.why.startswith("read 7, which fits no state that the register can have here, such as ")
 
 
 def test_the_same_fence_twice_names_both_acquisitions() -> None:
