@@ -147,8 +147,11 @@ class RunContext:
 
     def surprise(self, where: str, error: BaseException) -> None:
         """Record an undocumented error. It makes the run invalid."""
-        text = "".join(traceback.format_exception(error)[-3:]).strip().replace("\n", " | ")
-        self.note("errors", "surprise", None, f"{where} at {self.now:.3f} s: {text}")
+        what = " ".join(f"{type(error).__name__}: {error}".split()).removesuffix(":")
+        frames = reversed(traceback.extract_tb(error.__traceback__)[-3:])
+        places = " < ".join(f"{one.name} ({one.filename.rpartition('/')[2]}:{one.lineno})" for one in frames)
+        text = f"{what} ({where} at {self.now:.3f} s)"
+        self.note("errors", "surprise", None, f"{text} in {places}" if places else text)
 
     async def operation(
         self,
