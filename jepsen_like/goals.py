@@ -51,6 +51,11 @@ class Goals:
         verdict = self.verdict(required=())
         return verdict if verdict.outcome == "invalid" else None
 
+    def missed(self) -> tuple[Verdict, ...]:
+        """Return the verdict `unknown` if a goal was never reached and no `always` was false, else nothing."""
+        verdict = self.verdict()
+        return (verdict,) if self and verdict.outcome == "unknown" else ()
+
     def verdict(self, required: Collection[str] | None = None) -> Verdict:
         """Return invalid if an `always` was false, else unknown if a goal was never reached, or if there are none.
 

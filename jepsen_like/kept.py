@@ -13,6 +13,7 @@ from dataclasses import asdict, fields, is_dataclass
 from types import UnionType
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
+from .goals import Goals
 from .history import HEADER, History, HistoryError
 from .record import RunRecord
 
@@ -40,6 +41,7 @@ def parse_kept(text: str) -> RunRecord | None:
         header = json.loads(lines[0])
         run, entries = header["run"], header["entries"]
         record = from_json(RunRecord, {**run, "homes": dict(run.get("homes", ())), "history": history})
+        Goals(record.goals).verdict()  # raises if an event is malformed
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise HistoryError(f"line 1 does not describe a run: {type(error).__name__}: {error}") from error
     if entries != len(history):

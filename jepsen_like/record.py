@@ -43,6 +43,17 @@ class LeaderRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class OwnerRecord:
+    """`node` reported that it owns the singleton `key` with `fence`. `until_ns` is None if that lasted to the end."""
+
+    key: str
+    node: str
+    fence: int
+    from_ns: int
+    until_ns: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class Delivery:
     """`size` bytes from the node `source` arrived at the node `target`."""
 
@@ -85,6 +96,9 @@ class RunRecord:
     `homes` has the node that each client process used, where that is known. `deliveries` is the traffic between the nodes
     during the failing windows, or None if it was not observed. `carried` names the checkers whose verdicts were copied from
     the original run when a kept history was judged again.
+
+    `owners` are those of the application's singletons, if they were observed. `goals` are the events of `Goals` in a run
+    that is one of a set of seeds. Only the whole set must reach the goals, so they do not affect `outcome`.
     """
 
     workload: str
@@ -104,6 +118,8 @@ class RunRecord:
     homes: Mapping[Process, str] = field(default_factory=dict)
     deliveries: tuple[Delivery, ...] | None = None
     carried: tuple[str, ...] = ()
+    owners: tuple[OwnerRecord, ...] = ()
+    goals: tuple[dict[str, Any], ...] = ()
 
     @property
     def outcome(self) -> Outcome:

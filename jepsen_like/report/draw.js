@@ -90,6 +90,17 @@ function rowLabel(g, text, middle, size, { strong = false, dot = '', alarm = fal
   g.fillText(fit(g, text, gutter - left - 10 - (dot ? 14 : 0)), left + (dot ? 14 : 0), middle + 0.5);
 }
 
+// Writes the text to the right of a bar that is too narrow for it, if there is more room before `next`. Returns whether it did.
+function labelBeside(g, from, to, next, middle, text) {
+  g.font = `500 11px ${colour.sans}`;
+  const inside = Math.min(x(to), width) - Math.max(x(from), gutter) - 10;
+  const left = x(to) + 5, room = Math.min(next === undefined ? width : x(next), width) - left - 4;
+  if (g.measureText(text).width <= inside || room <= inside) return false;
+  g.fillStyle = colour.ink;
+  g.fillText(fit(g, text, room), left, middle + 0.5);
+  return true;
+}
+
 // Draws a time span as a bar with a text, unless it is outside the view.
 function stretch(g, from, to, top, height, fill, text, { alpha = 1, outline = '', ink = '', hatch = false } = {}) {
   if (from > view.to || to < view.from) return;

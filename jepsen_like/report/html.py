@@ -20,6 +20,7 @@ from .text import count, duration, embedded, escape, figure, plain, seconds
 from .window import window_section
 
 STYLES = ("page.css",)
+FAULTS_NAMED = 4  # on top of the page
 SCRIPTS = ("model.js", "draw.js", "tracks.js", "page.js")  # one scope, in this order
 
 
@@ -104,7 +105,7 @@ def _masthead(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> str:
 <div class="headline"><span class="badge big">{record.outcome}</span>
 <h1>{escape(record.workload)} <span>{escape(" · ".join(about))}</span></h1></div>
 <p class="reason">{_reason(record)}</p>
-{_command(record)}
+{_faults(record)}{_command(record)}
 <dl class="tiles">{tiles}</dl>
 </header>"""
 
@@ -123,6 +124,19 @@ def _reason(record: RunRecord) -> str:
         else ""
     )
     return f"<strong>{escape(first.checker)}:</strong> {linked((first.problems or (first.summary,))[0], first)}{also}"
+
+
+def _faults(record: RunRecord) -> str:
+    """Name the faults of an invalid run, if they are few enough to explain it."""
+    if record.outcome != "invalid" or not 0 < len(record.faults) <= FAULTS_NAMED:
+        return ""
+    named = "; ".join(
+        " ".join(filter(None, (fault.kind, ", ".join(fault.nodes), f"at {seconds(fault.from_ns)}")))
+        for fault in record.faults
+    )
+    return (
+        f'<p class="cause"><a href="#faults">{count(len(record.faults), "fault")}</a>: {escape(named)}</p>\n'
+    )
 
 
 def _command(record: RunRecord) -> str:

@@ -6,6 +6,8 @@ Invalid runs come first, then unknown ones, then valid ones.
 from collections.abc import Sequence
 from urllib.parse import quote
 
+from quorate.jepsen_like.verdict import Verdict
+
 from .html import page
 from .summary import RunSummary
 from .text import count, escape, figure, seconds
@@ -14,9 +16,12 @@ FIGURES_LIMIT = 6  # columns; a run's own report has all
 _RANK = {"invalid": 0, "unknown": 1, "valid": 2}
 
 
-def index_page(runs: Sequence[RunSummary], links: Sequence[str | None]) -> str:
+def index_page(
+    runs: Sequence[RunSummary], links: Sequence[str | None], missed: Sequence[Verdict] = ()
+) -> str:
     """Return the page. `links` has the path of each run's report (relative to this page), or None if it has none.
 
+    `missed` are the verdicts on goals that no run has reached. They make valid runs unknown as a whole.
     Raises `ValueError` if `links` and `runs` differ in length.
     """
     listed = list(zip(runs, links, strict=True))
@@ -24,7 +29,8 @@ def index_page(runs: Sequence[RunSummary], links: Sequence[str | None]) -> str:
         outcome: sum(run.outcome == outcome for run in runs) for outcome in ("valid", "unknown", "invalid")
     }
     worst = next(
-        (outcome for outcome in ("invalid", "unknown") if counts[outcome]), "valid" if runs else "unknown"
+        (outcome for outcome in ("invalid", "unknown") if counts[outcome]),
+        "valid" if runs and not missed else "unknown",
     )
     workloads = ", ".join(sorted({run.workload for run in runs})) or "no runs"
     tiles = [
@@ -35,11 +41,16 @@ def index_page(runs: Sequence[RunSummary], links: Sequence[str | None]) -> str:
     ]
     shown = "".join(f"<div><dt>{name}</dt><dd>{value}</dd></div>" for name, value in tiles)
     squares = "".join(_square(run, link) for run, link in listed)
+    reasons = "".join(
+        f'<p class="reason"><strong>goals:</strong> {escape(problem)}</p>'
+        for verdict in missed
+        for problem in verdict.problems
+    )
     body = f"""<header class="masthead {worst}">
 <p class="brand">quorate <span>runs</span></p>
 <div class="headline"><span class="badge big">{worst}</span>
 <h1>{escape(workloads)} <span>{count(len(runs), "run")}</span></h1></div>
-<dl class="tiles">{shown}</dl>
+{reasons}<dl class="tiles">{shown}</dl>
 </header>
 <section><h2>Seeds</h2><div class="squares">{squares}</div></section>
 <section><h2>Runs</h2>{_table(listed)}</section>"""

@@ -154,6 +154,15 @@ def effects_of(history: History) -> dict[str, list[Interval]]:
     return {key: list(seen.values()) for key, seen in found.items()}
 
 
+def owners_of(record: RunRecord) -> dict[str, list[Interval]]:
+    """Return the observed owners of each singleton."""
+    found: dict[str, list[Interval]] = {}
+    for one in record.owners:
+        until_ns = inf if one.until_ns is None else one.until_ns
+        found.setdefault(one.key, []).append(Interval(one.key, one.fence, one.node, one.from_ns, until_ns))
+    return found
+
+
 def group_of(kind: str) -> str:
     """Return the group of a kind of fault: the part before the first hyphen."""
     return kind.partition("-")[0]
@@ -187,6 +196,7 @@ def page_data(record: RunRecord, marks: list[Mark], windows: Sequence[Window] = 
     """Return the run as the page's script reads it: times in nanoseconds, strings in tables, marks as columns."""
     claims, claims_error = claims_of(record.history)
     effects = {key: held for key, held in effects_of(record.history).items() if key not in claims}
+    observed = {key: held for key, held in owners_of(record).items() if key not in claims | effects}
     starts = [mark.from_ns for mark in marks] + [fault.from_ns for fault in record.faults]
     return {
         "workload": plain(record.workload),
@@ -198,8 +208,9 @@ def page_data(record: RunRecord, marks: list[Mark], windows: Sequence[Window] = 
         "faults": _fault_data(record.faults),
         "spans": [[plain(s.node), s.state, s.from_ns, s.until_ns] for s in spans_of(record.faults)],
         "reigns": [[plain(r.node), r.term, r.from_ns, r.until_ns] for r in reigns_of(record.leaders)],
-        "claims": [claim for held in (claims | effects).values() for claim in _claim_data(held)],
+        "claims": [claim for held in (claims | effects | observed).values() for claim in _claim_data(held)],
         "by_effects": bool(effects),
+        "observed": bool(observed),
         "claims_error": plain(claims_error),
         "windows": [_window_data(window, marks) for window in windows],
     }

@@ -148,12 +148,14 @@ function gapTrack() {
 }
 
 function faultTrack() {
-  const rows = groups.map((name) => ({ name, ends: [] }));
+  const rows = groups.map((name) => ({ name, ends: [], lasts: [] }));
   const items = [...run.faults].sort((a, b) => a.from - b.from).map((fault) => {
     const row = rows[groups.indexOf(fault.group)];
     const lane = laneFor(row.ends, fault.from, ends(fault));
     row.lanes = row.ends.length;
-    return { kind: 'fault', fault, row, lane, from: fault.from, to: ends(fault) };
+    const item = { kind: 'fault', fault, row, lane, from: fault.from, to: ends(fault) };
+    if (row.lasts[lane]) row.lasts[lane].next = item.from;
+    return (row.lasts[lane] = item);
   });
   const unproven = run.faults.filter((fault) => !fault.evidence).length;
   return barTrack({
@@ -163,8 +165,10 @@ function faultTrack() {
     paint(g, item, top, high) {
       const fill = faultColour(item.fault);
       const text = `${item.fault.kind.slice(item.fault.group.length + 1)} ${item.fault.nodes.join(', ')}`.trim();
-      if (item.fault.evidence) stretch(g, item.from, item.to, top, high, fill, text, { alpha: 0.85, ink: '#fff' });
-      else stretch(g, item.from, item.to, top, high, fill, text, { hatch: true, alpha: 0.4, outline: fill, ink: colour.ink });
+      const beside = labelBeside(g, item.from, item.to, item.next, top + high / 2, text);
+      const inside = beside ? '' : text;
+      if (item.fault.evidence) stretch(g, item.from, item.to, top, high, fill, inside, { alpha: 0.85, ink: '#fff' });
+      else stretch(g, item.from, item.to, top, high, fill, inside, { hatch: true, alpha: 0.4, outline: fill, ink: colour.ink });
     },
   });
 }
@@ -223,7 +227,7 @@ function claimTrack() {
   return barTrack({
     id: 'claims', title: 'Ownership', limit: 24, high: 18, rows, items, first: (row) => row.lanes > 1 || windowKeys.has(row.name),
     note: run.claims_error ? run.claims_error
-      : `${plural(rows.length, 'name')}, ${plural(items.length, 'claim')}` + (twice ? `; ${plural(twice, 'name')} with two owners at once` : ', never two owners at once')
+      : `${plural(rows.length, 'name')}, ${plural(items.length, 'claim')}` + (twice ? `; ${plural(twice, 'name')} with two owners at once` : run.observed ? '; as their nodes reported every 0.1 s' : ', never two owners at once')
         + (run.by_effects ? '; from the first effect of a fence to its last' : ''),
     label: (g, row, middle) => rowLabel(g, row.name, middle, 11.5, { alarm: row.lanes > 1 || windowKeys.has(row.name) }),
     paint(g, item, top, high) {

@@ -71,17 +71,21 @@ def check_spec(spec: RunSpec) -> None:
 
 
 def run_one(spec: RunSpec, *, keep: Keep | None = None, command: str | None = None) -> Result:
-    """Run a spec in this process. An exception becomes the verdict `invalid` of the checker "run". `command` replays it."""
+    """Run a spec in this process. An exception becomes the verdict `invalid` of the checker "run". `command` replays it.
+
+    Raises `ConfigError` if the spec or its workload is wrong, since that says nothing about the system under test.
+    """
     keep = keep or Keep()
     clock = RealClock()
     began_s = clock.monotonic()
     try:
         record = run(spec, trace=keep.trace)
+    except ConfigError:
+        raise
     except Exception as error:  # noqa: BLE001 -- any error is a finding of the run
         record = _broken(spec, error)
     trace = tuple(record.figures.get("trace", ()))
-    goals = tuple(record.figures.get("goals", ()))
-    figures = {name: value for name, value in record.figures.items() if name not in ("trace", "goals")}
+    figures = {name: value for name, value in record.figures.items() if name != "trace"}
     record = replace(record, figures=figures, command=record.command if command is None else command)
     wanted: tuple[Which, ...] = ("all",) if record.outcome == "valid" else ("all", "failing")
     if keep.pages in wanted:
@@ -90,7 +94,7 @@ def run_one(spec: RunSpec, *, keep: Keep | None = None, command: str | None = No
     page = render(record) if keep.pages in wanted else ""
     summary = summarise(record)
     summary = replace(summary, figures=summary.figures | {"wall_s": round(clock.monotonic() - began_s, 3)})
-    return Result(spec.attempted(figures), summary, history, page, trace, goals)
+    return Result(spec.attempted(figures), summary, history, page, trace, record.goals)
 
 
 def _with_deliveries(record: RunRecord, spec: RunSpec, trace: Sequence[str]) -> RunRecord:

@@ -50,6 +50,7 @@ from quorate.jepsen_like.workloads import (
 from quorate.presets import Preset, times_of
 
 from .majority import MajorityProbe
+from .owners import Owners
 
 RATE = 10.0
 TIME_S = 20.0
@@ -237,6 +238,7 @@ class _Run:
     nemesis: Nemesis | None = None
     majority: MajorityProbe | None = None
     leaders: list[LeaderRecord] = field(default_factory=list)
+    owners: Owners = field(default_factory=Owners)
     verdicts: list[Verdict] = field(default_factory=list)
     figures: dict[str, Any] = field(default_factory=dict)
     longest_turns_s: dict[str, float] = field(default_factory=dict)
@@ -247,7 +249,7 @@ class _Run:
 def run(spec: RunSpec, *, trace: bool = False) -> RunRecord:
     """Run a spec and judge it. With `trace`, the lines of the trace are in `figures["trace"]`.
 
-    If the workload or its exports have goals, their events are in `figures["goals"]`. A false `always` makes the run invalid.
+    If the workload or its exports have goals, their events are in `goals`. A false `always` makes the run invalid.
     Whether all goals were reached is a question for many runs: see `Tally`.
 
     Random faults can leave clients without service nearly all the time. Such a run proves nothing, so it is repeated with
@@ -280,9 +282,7 @@ def _run(spec: RunSpec, trace: bool) -> RunRecord:
         raise
     except Exception as error:  # noqa: BLE001 -- any error means that the run did not finish
         this.verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
-    record = _judged(this, spec)
-    if goals:
-        record = replace(record, figures=record.figures | {"goals": goals.events})
+    record = replace(_judged(this, spec), goals=tuple(goals.events))
     if (broken := goals.broken()) is not None:
         record = replace(record, verdicts=(broken, *record.verdicts))
     return record
@@ -372,6 +372,8 @@ async def _watch(this: _Run, context: RunContext) -> None:
         if sim.now >= next_look_s:
             next_look_s = sim.now + LEADER_LOOK_S
             this.leaders += changed_leaders(sim, leads)
+            if ":" in this.spec.workload:  # the library's own workloads record their owners in the history
+                this.owners.look(sim)
         await sim.run_for(WITNESS_S)
 
 
@@ -435,6 +437,7 @@ def _judged(this: _Run, spec: RunSpec) -> RunRecord:
         verdicts=tuple(verdicts),
         faults=nemesis.records if nemesis is not None else (),
         leaders=tuple(this.leaders),
+        owners=this.owners.records,
         windows=tuple(windows),
         homes=context.homes if context is not None else {},
         trace_hash=this.trace_hash,

@@ -10,7 +10,7 @@ import json
 import sys
 from typing import Any
 
-from quorate.core import QuorateError
+from quorate.core import ConfigError, QuorateError
 
 from .campaign import quiet, run_one
 from .results import Keep, result_as_json
@@ -41,7 +41,11 @@ def main() -> int:
             except QuorateError as error:
                 tell({"error": f"a worker process cannot run this spec: {error}"})
                 return 1
-            tell(result_as_json(run_one(spec, keep=keep, command=asked["command"])))
+            try:
+                tell(result_as_json(run_one(spec, keep=keep, command=asked["command"])))
+            except ConfigError as error:
+                tell({"error": str(error)})
+                return 1
             gc.collect()  # a simulation is full of reference cycles, and runs without garbage collection
     return 0
 

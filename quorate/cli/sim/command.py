@@ -214,16 +214,15 @@ class _Campaign:
         options = self.options
         summaries = [result.summary for result in self._ordered()]
         links = [self.links.get(result.spec.seed) for result in self._ordered()]
-        goals = self.tally.goals
-        if goals and (verdict := goals.verdict()).outcome == "unknown":  # no single seed shows this
-            spec = options.spec
-            summaries.append(
-                summarise(RunRecord(spec.workload, None, spec.names, 0.0, History(), (verdict,)))
-            )
-            links.append(None)
+        missed = self.tally.goals.missed()
         if options.report is not None:
-            self._write(options.report / "index.html", index_page(summaries, links))
+            self._write(options.report / "index.html", index_page(summaries, links, missed))
         if options.junit is not None:
+            if missed:  # no single seed shows this, and CI systems look only at testcases
+                spec = options.spec
+                summaries.append(
+                    summarise(RunRecord(spec.workload, None, spec.names, 0.0, History(), missed))
+                )
             self._write(options.junit, junit(summaries))
 
     def save_results(self, found: dict[str, Any]) -> None:

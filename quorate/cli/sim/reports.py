@@ -8,6 +8,7 @@ from rich.text import Text
 from quorate.cli.failures import CommandFailed
 from quorate.cli.output import console
 from quorate.core.runtime.real import write_file
+from quorate.jepsen_like.goals import Goals
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import RunSummary, index_page, render, summarise
 from quorate.jepsen_like.report.text import plain
@@ -17,10 +18,15 @@ from .output import COLOURS
 
 
 def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outcome:
-    """Write the page of each file's record into `out`, and return the worst outcome."""
+    """Write the page of each file's record into `out`, and return the worst outcome.
+
+    The runs of each workload must together have reached its goals.
+    """
     people = console()
     pages: dict[str, RunSummary] = {}
+    goals: dict[str, Goals] = {}
     for file, record in records:
+        goals.setdefault(record.workload, Goals()).add(*record.goals)
         name, number = f"{file.stem}.html", 1
         while name in pages or name == "index.html":
             number += 1
@@ -32,10 +38,15 @@ def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outco
         for line in (run.reason, carried, f"report: {out / name}"):
             if line:
                 people.print(Text(f"  {plain(line)}"), soft_wrap=True)
-    if len(pages) > 1:
-        _write(out / "index.html", index_page(list(pages.values()), list(pages)))
+    missed = [verdict for each in goals.values() for verdict in each.missed()]
+    for verdict in missed:
+        people.print(Text.assemble("goals: ", (verdict.outcome, COLOURS[verdict.outcome])))
+        for problem in verdict.problems:
+            people.print(Text(f"  {plain(problem)}"), soft_wrap=True)
+    if len(pages) > 1 or missed:
+        _write(out / "index.html", index_page(list(pages.values()), list(pages), missed))
         people.print(Text(f"index: {out / 'index.html'}"), soft_wrap=True)
-    outcomes = {run.outcome for run in pages.values()}
+    outcomes = {run.outcome for run in pages.values()} | {verdict.outcome for verdict in missed}
     return "invalid" if "invalid" in outcomes else "unknown" if "unknown" in outcomes else "valid"
 
 
