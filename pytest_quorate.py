@@ -32,6 +32,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+    for report in terminalreporter.stats.get("passed", ()):
+        properties = getattr(report, "user_properties", ())
+        if missed := [text for name, text in properties if name == "quorate_missed_goal"]:
+            terminalreporter.write_line(
+                f"{report.nodeid}: a single --quorate-seed need not reach the goals, and this one did not:",
+                yellow=True,
+            )
+            for text in missed:
+                terminalreporter.write_line(f"  {text}")
+
+
 @pytest.fixture
 def real_cluster(request: pytest.FixtureRequest) -> "Iterator[ClusterFixture]":
     """Quorate nodes in real processes, for one test. The marker `real_cluster` configures them."""

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import read_file, write_file
@@ -20,18 +20,43 @@ from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
 from quorate.jepsen_like.runs.runner import TIME_S, WARM_UP_S, RunSpec
 
-from .reports import Reports, fail, reasons
+from .mistakes import kinds_text, require_list
+from .reports import Reports, fail, hints, reasons
 from .trial import ARGUMENTS, Scenario, Trial, shrink_trial, try_seed
 
 if TYPE_CHECKING:  # `from quorate import *` must work without it
     import pytest
 
+Body = Callable[..., Awaitable[object]]
+
+
+@overload
+def sim_test(function: Body, /) -> Callable[..., None]: ...
+
+
+@overload
+def sim_test(
+    *,
+    seeds: int | Iterable[int] = ...,
+    nodes: int = ...,
+    faults: str | Sequence[str] | Sequence[Fault] = ...,
+    exports: Sequence[Any] = ...,
+    time_s: float = ...,
+    members: int = ...,
+    spares: int = ...,
+    preset: str = ...,
+    goals: Collection[str] | None = ...,
+    shrink_s: float = ...,
+) -> Callable[[Body], Callable[..., None]]: ...
+
 
 def sim_test(
+    function: Body | None = None,
+    /,
     *,
     seeds: int | Iterable[int] = 20,
     nodes: int = 3,
-    faults: str | Sequence[Fault] = "all",
+    faults: str | Sequence[str] | Sequence[Fault] = "all",
     exports: Sequence[Any] = (),
     time_s: float = TIME_S,
     members: int = 0,
@@ -39,13 +64,13 @@ def sim_test(
     preset: str = "lan",
     goals: Collection[str] | None = None,
     shrink_s: float = 10.0,
-) -> Callable[[Callable[..., Awaitable[object]]], Callable[..., None]]:
+) -> Callable[..., object]:
     """Run an `async def` test in a simulated cluster under faults, for the seeds from 1 to `seeds`, or for those listed.
 
     The test gets the arguments that it names: `sim`, `nemesis`, `history` and `clients` are new for each seed. Others are
     pytest's fixtures, which all seeds share. It fails by raising, or by returning verdicts that are not valid.
 
-    `faults` selects kinds of random faults ("partition,kill"; "none"), or lists the faults. They are injected during the
+    `faults` selects kinds of random faults ("partition,kill" or a list of these; "none"), or lists the faults. They are injected during the
     first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares` and `preset` are those of
     `Simulation`. All goals in the test and the exports must be reached by some seed, or only those that `goals` names.
 
@@ -56,11 +81,21 @@ def sim_test(
     if not own_seeds:
         raise ConfigError("a sim_test needs at least one seed")
     spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset)
-    spec = replace(spec, faults=faults) if isinstance(faults, str) else replace(spec, plan=tuple(faults))
+    require_list("exports", exports)
+    if goals is not None:
+        require_list("goals", goals)
+    if isinstance(faults, str):
+        spec = replace(spec, faults=faults)
+    else:
+        require_list("faults", faults)
+        plan = tuple(fault for fault in faults if isinstance(fault, Fault))
+        spec = (
+            replace(spec, plan=plan) if len(plan) == len(faults) else replace(spec, faults=kinds_text(faults))
+        )
 
-    def decorate(function: Callable[..., Awaitable[object]]) -> Callable[..., None]:
+    def decorate(function: Body) -> Callable[..., None]:
         if not inspect.iscoroutinefunction(function):
-            raise ConfigError(f"{function.__name__} must be an `async def` to be a sim_test")
+            raise ConfigError(f"a sim_test must be an `async def`, not {function!r:.80}")
         signature = inspect.signature(function)
         named = signature.parameters
 
@@ -84,7 +119,7 @@ def sim_test(
         test.__signature__ = signature.replace(parameters=kept)  # type: ignore[attr-defined]  # pytest reads it
         return test
 
-    return decorate
+    return decorate if function is None else decorate(function)
 
 
 class _Search:
@@ -92,6 +127,7 @@ class _Search:
 
     def __init__(self, request: "pytest.FixtureRequest", scenario: Scenario, shrink_s: float) -> None:
         self._config = request.config
+        self._properties: list[tuple[str, object]] = request.node.user_properties
         self._reports = Reports(request)
         self._shrink_s = shrink_s
         self._plan_file = self._option("plan")
@@ -112,19 +148,25 @@ class _Search:
                 goals.add(*trial.goals.events)
                 if trial.record.outcome == "invalid":
                     lines = self._describe(trial)
-                    if trial.plan and self._shrink_s > 0 and not replay:
+                    mistake = trial.symptom == "await" or isinstance(trial.error, ConfigError)
+                    if trial.plan and self._shrink_s > 0 and not (replay or mistake):
                         lines += self._shrink(trial)
                     fail(lines, trial.error)
                 if trial.record.outcome == "unknown":
                     unknown = unknown or trial
         if unknown is not None:
             fail(self._describe(unknown))
-        if (goals or required) and not replay and not (verdict := goals.verdict(required)).valid:
+        if not (goals or required) or (verdict := goals.verdict(required)).valid:
+            return
+        if replay:  # the plugin prints these
+            self._properties += [("quorate_missed_goal", problem) for problem in verdict.problems]
+        else:
             head = f"unknown: no seed failed, but {count(len(seeds), 'seed')} did not reach every goal"
             fail([head, *(f"  {problem}" for problem in verdict.problems)])
 
     def _describe(self, trial: Trial) -> list[str]:
         lines = [f"seed {trial.seed}: {trial.record.outcome}", *reasons(trial.record)]
+        lines += hints(trial.record, trial.error, trial.warnings)
         return lines + self._keep(trial, self._path(trial, ".html"), self._plan_file)
 
     def _shrink(self, trial: Trial) -> list[str]:

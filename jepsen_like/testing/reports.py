@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -10,10 +10,13 @@ from quorate.core.runtime.real import write_file
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
 
+from .trial import unserved
+
 if TYPE_CHECKING:  # `from quorate import *` must work without it
     import pytest
 
 REPORTS = "quorate-reports"
+WARNINGS_SHOWN = 5
 NAME_LIMIT = 150  # characters of a test's id in the name of a file
 
 
@@ -57,6 +60,13 @@ def reasons(record: RunRecord) -> list[str]:
         if verdict.outcome == record.outcome and verdict.checker != "test"
         for text in verdict.problems or (verdict.summary,)
     ]
+
+
+def hints(record: RunRecord, error: BaseException | None, warnings: Iterable[str]) -> list[str]:
+    """Return the first distinct warnings of the nodes, if nothing was served or the test has timed out."""
+    if not (isinstance(error, TimeoutError) or unserved(record.history)):
+        return []
+    return [f"  warning: {text}" for text in list(dict.fromkeys(warnings))[:WARNINGS_SHOWN]]
 
 
 def fail(lines: Sequence[str], error: BaseException | None = None) -> NoReturn:

@@ -14,9 +14,9 @@ from quorate.core import RealClock
 from quorate.jepsen_like.checkers import served_during
 from quorate.jepsen_like.goals import Goals, collecting
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.linear import LinearResult
 from quorate.jepsen_like.nemesis import Fault, Nemesis, Plan, shrink
 from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord, Window
+from quorate.jepsen_like.runs.owners import Owners, statuses
 from quorate.jepsen_like.runs.runner import (
     ATTEMPTS,
     LEADER_LOOK_S,
@@ -30,6 +30,7 @@ from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .clients import Clients
+from .mistakes import Awaits, verdicts_in
 
 ARGUMENTS: tuple[str, ...] = ("sim", "nemesis", "history", "clients")
 """What a body may name, and gets anew for each seed."""
@@ -52,13 +53,17 @@ class Scenario:
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """The result of one seed under one plan. `error` is what the body or the simulation raised."""
+    """The result of one seed under one plan. `error` is what the body or the simulation raised.
+
+    `warnings` say why singletons did not run at the end, according to the nodes.
+    """
 
     seed: int
     plan: Plan
     record: RunRecord
     goals: Goals
     error: BaseException | None
+    warnings: tuple[str, ...] = ()
 
     @property
     def symptom(self) -> object:
@@ -78,7 +83,7 @@ def try_seed(scenario: Scenario, seed: int) -> Trial:
         trial = try_plan(scenario, seed, spec.random_faults())
         spec = replace(spec, attempt=spec.attempt + 1)
         doubtful = [verdict.checker for verdict in trial.record.verdicts if not verdict.valid]
-        if doubtful != ["evidence"] or spec.attempt == ATTEMPTS:
+        if doubtful != ["evidence"] or not trial.plan or spec.attempt == ATTEMPTS:
             return trial
 
 
@@ -89,8 +94,8 @@ def try_plan(scenario: Scenario, seed: int, plan: Plan) -> Trial:
         try:
             simulate(run.main, limit_s=scenario.spec.time_s + LIMIT_S)
         except scenario.failures as error:
-            return Trial(seed, plan, run.record(goals, error), goals, error)
-    return Trial(seed, plan, run.record(goals, None), goals, None)
+            return Trial(seed, plan, run.record(goals, error), goals, error, run.warnings)
+    return Trial(seed, plan, run.record(goals, None), goals, None, run.warnings)
 
 
 def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | None:
@@ -120,6 +125,7 @@ class _Run:
     """A trial in progress."""
 
     def __init__(self, scenario: Scenario, seed: int, plan: Sequence[Fault]) -> None:
+        self.warnings: tuple[str, ...] = ()
         self._scenario = scenario
         self._seed = seed
         self._plan = plan
@@ -127,6 +133,8 @@ class _Run:
         self._nemesis: Nemesis | None = None
         self._faults: tuple[FaultRecord, ...] = ()
         self._leaders: list[LeaderRecord] = []
+        self._owners = Owners()
+        self._awaits = Awaits()
         self._verdicts: list[Verdict] = []
         self._windows: list[Window] = []
         self._trace_hash = ""
@@ -145,49 +153,44 @@ class _Run:
             await sim.run_for(WARM_UP_S)
             nemesis = self._nemesis = Nemesis(sim, self._plan, history)
             clients = Clients(sim, history, sim.now + spec.time_s)
+            self._awaits.watch("clients", clients, "call", "insist", "repeat")
+            self._awaits.watch("nemesis", nemesis, "heal_all")
             faults = asyncio.create_task(nemesis.run(), name="nemesis")
             watching = asyncio.create_task(self._watch(sim), name="leaders")
             await sim.run_for(_MOMENT_S)  # `heal_all` can end only the faults that the nemesis has scheduled
             try:
                 given = dict(zip(ARGUMENTS, (sim, nemesis, history, clients), strict=True))
-                self._take(await self._scenario.body(given))
+                if (returned := await self._scenario.body(given)) is not None:
+                    self._verdicts, self._windows = verdicts_in(returned, "what a test returns")
                 if self._plan:
                     await nemesis.heal_all()
                 await faults
             finally:
                 watching.cancel()
                 self._faults, self._trace_hash = nemesis.records, sim.trace_hash()
+                self.warnings = tuple(
+                    f"the singleton {one.name!r}: {one.error}" for _, one in statuses(sim) if one.error
+                )
 
     async def _watch(self, sim: Simulation) -> None:
         leads = dict.fromkeys(sim.names, 0)
         while True:
             self._leaders += changed_leaders(sim, leads)
+            self._owners.look(sim)
             await sim.run_for(LEADER_LOOK_S)
-
-    def _take(self, returned: object) -> None:
-        """Keep the verdicts that the body has returned."""
-        match returned:
-            case None:
-                pass
-            case Verdict():
-                self._verdicts.append(returned)
-            case LinearResult():
-                self._verdicts.append(returned.verdict)
-                self._windows += returned.windows
-            case [*several]:
-                for one in several:
-                    self._take(one)
-            case _:
-                raise TypeError(f"a sim_test may return only verdicts, not {returned!r}. Use assert instead.")
 
     def record(self, goals: Goals, error: BaseException | None) -> RunRecord:
         verdicts = [judge_body(error)]
+        if forgotten := self._awaits.forgotten():
+            verdicts.append(judge("await", forgotten, 1, "the calls of the test"))
         verdicts += self._verdicts
         if (broken := goals.broken()) is not None:
             verdicts.append(broken)
         if self._nemesis is not None and self._nemesis.findings:
             verdicts.append(judge("nodes", self._nemesis.findings, 1, "events that no fault explains"))
-        if self._plan and error is None:
+        if error is None and (doubts := unserved(self._history)):
+            verdicts.append(judge("evidence", [], 0, "nothing was tested", doubts=doubts))
+        elif error is None and self._plan:
             verdicts.append(_evidence(self._history, self._faults))
         spec = self._scenario.spec
         return RunRecord(
@@ -199,6 +202,7 @@ class _Run:
             verdicts=tuple(verdicts),
             faults=self._faults,
             leaders=tuple(self._leaders),
+            owners=self._owners.records,
             windows=tuple(self._windows),
             trace_hash=self._trace_hash,
         )
@@ -208,6 +212,14 @@ def judge_body(error: BaseException | None) -> Verdict:
     """Valid if the body of a test has raised no error."""
     first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
     return judge("test", [] if error is None else [first_line], 1, "the body of the test")
+
+
+def unserved(history: History) -> list[str]:
+    """Return a sentence if there were operations, and none of them succeeded."""
+    pairs = history.pairs()
+    if not pairs or any(pair.outcome == "ok" for pair in pairs):
+        return []
+    return [f"no operation succeeded, of {len(pairs):,} that were tried"]
 
 
 def without_evidence(faults: Sequence[FaultRecord]) -> list[str]:

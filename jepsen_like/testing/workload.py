@@ -4,13 +4,16 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
+from quorate.core import ConfigError
+from quorate.jepsen_like.goals import declared
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.linear import Model, check_linearizable
+from quorate.jepsen_like.linear import LinearResult, Model, check_linearizable
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_surprises, planned
 
+from .mistakes import require_list, verdicts_in
 from .outcomes import outcome_of
 
 
@@ -20,17 +23,49 @@ class SimpleWorkload(Workload):
     For each f that `draw` returns, define `async def f(self, node, key, value)`. It runs in the node's process, and returns
     a JSON value. Its errors are recorded as those of `Clients.call` are. It must keep no state in the workload.
     With a `model`, the history must be linearizable. Each of `checkers` is a function from the history to a verdict.
+    Raises `ConfigError` if it has no model, no checker and no goal, or if one of its parts has the wrong form.
     """
 
     model: ClassVar[Model | str | None] = None
-    checkers: ClassVar[Sequence[Callable[[History], Verdict]]] = ()
+    checkers: ClassVar[Sequence[Callable[[History], Verdict | LinearResult]]] = ()
+
+    def __init__(self) -> None:
+        kind = type(self)
+        require_list("exports", self.exports)
+        require_list("checkers", self.checkers)
+        if hasattr(self, "checker") and not self.checkers:
+            raise ConfigError(f"{kind.__name__} has `checker`, which is never used: write checkers=[...]")
+        judged = self.model is not None or self.checkers or kind.check is not SimpleWorkload.check
+        if not judged and not declared(kind, *self.exports):
+            raise ConfigError(f"{kind.__name__} checks nothing: give it a `model`, `checkers` or goals")
+        for checker in self.checkers:
+            try:
+                found = checker(History())
+            except Exception:  # noqa: BLE001, S112 -- a checker need not accept an empty history
+                continue
+            verdicts_in(found, _result_of(checker))
 
     @abstractmethod
     def draw(self, random: Stream) -> tuple[str, str, Any]:
         """Return the f, the key and the value of one operation."""
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
-        return planned(stream, nodes, time_s, rate, self.draw)
+        return planned(stream, nodes, time_s, rate, self._draw)
+
+    def _draw(self, random: Stream) -> tuple[str, str, Any]:
+        name = type(self).__name__
+        drawn: Any = self.draw(random)
+        match drawn:
+            case (str(f), key, value):
+                if not callable(getattr(self, f, None)):
+                    raise ConfigError(
+                        f"{name}.draw returned the operation {f!r}, but {name} has no such method"
+                    )
+                return f, key, value
+            case _:
+                raise ConfigError(
+                    f"{name}.draw must return (operation's name, key, value), not {drawn!r:.80}"
+                )
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         here, method = context.node(node), getattr(self, op.f)
@@ -40,9 +75,17 @@ class SimpleWorkload(Workload):
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         history = context.history
-        verdicts = [checker(history) for checker in self.checkers]
-        verdicts.append(no_surprises(context, len(history)))
-        if self.model is None:
-            return verdicts, []
-        linear = check_linearizable(history, self.model)
-        return [linear.verdict, *verdicts], list(linear.windows)
+        verdicts: list[Verdict] = []
+        windows: list[Window] = []
+        if self.model is not None:
+            linear = check_linearizable(history, self.model)
+            verdicts, windows = [linear.verdict], list(linear.windows)
+        for checker in self.checkers:
+            found, shown = verdicts_in(checker(history), _result_of(checker))
+            verdicts += found
+            windows += shown
+        return [*verdicts, no_surprises(context, len(history))], windows
+
+
+def _result_of(checker: object) -> str:
+    return f"the result of the checker {getattr(checker, '__name__', checker)}"

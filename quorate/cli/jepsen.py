@@ -299,6 +299,8 @@ def run(
     Exit codes: 0 valid, 1 invalid, 2 unknown, 254 the run could not begin, 130 Ctrl-C.
     """
     from quorate.jepsen_like.real.spec import RealSpec
+    from quorate.jepsen_like.simulation import Stream
+    from quorate.jepsen_like.workloads import find_workload
 
     from .imports import load_all
     from .run.command import run_real
@@ -321,6 +323,8 @@ def run(
     )
     if spec.nodes != nodes and _was_given(context, "nodes"):
         raise NoVerdict(f"{attach} has {spec.nodes} nodes, not {nodes}: leave out --nodes")
+    if ":" in workload:  # a mistake in its plan shows before any process starts
+        find_workload(workload)().plan(Stream(seed, "operations"), spec.names, min(time_s, 60.0), rate)
     raise typer.Exit(run_real(spec, report, junit, as_json=json))
 
 

@@ -43,6 +43,7 @@ async def test_a_result_is_recorded_with_the_name_and_the_arguments(
 async def test_the_death_of_the_node_is_unknown_and_a_dead_node_fails(
     clients: Clients, sim: Simulation
 ) -> None:
+    await clients.insist(add, 1, 2)
     sim.clock.call_later(0.5, sim.kill, "n1")
     died, down = await clients.call(add, 1, 2), await clients.call(add, 1, 2)
     assert (died.type, down.type) == ("info", "fail")
@@ -51,6 +52,7 @@ async def test_the_death_of_the_node_is_unknown_and_a_dead_node_fails(
 
 @calm
 async def test_a_refusal_proves_no_effect_only_outside_of_a_method(clients: Clients) -> None:
+    await clients.insist(add, 1, 2)
     assert (await clients.call(refuse)).type == "fail"
     inside = await clients.call(throw_in_server, "NoQuorum")
     assert (inside.type, inside.value) == ("info", {"error": "NoQuorum"})
@@ -58,12 +60,14 @@ async def test_a_refusal_proves_no_effect_only_outside_of_a_method(clients: Clie
 
 @calm
 async def test_a_bug_in_a_method_is_raised(clients: Clients) -> None:
+    await clients.insist(add, 1, 2)
     with pytest.raises(quorate.RemoteError, match="KeyError"):
         await clients.call(throw_in_server, "KeyError")
 
 
 @calm
 async def test_insisting_has_a_limit(clients: Clients) -> None:
+    await clients.insist(add, 1, 2)
     with pytest.raises(TimeoutError, match="refuse did not succeed within 1 s: NoQuorum"):
         await clients.insist(refuse, timeout_s=1)
 

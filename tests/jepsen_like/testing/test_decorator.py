@@ -103,3 +103,12 @@ def test_the_entry_point_does_not_import_quorate_and_may_also_be_named_with_p(tm
     for option in ("", "-p pytest_quorate"):
         code, output = run(f"python -m pytest {option} --quorate-seed=1", tmp_path)
         assert code == 0, output
+
+
+@pytest.mark.long
+def test_the_replay_of_one_seed_names_the_goals_that_it_missed(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(PASSING)
+    code, output = run(f"{PYTEST} -k simulated --quorate-seed=1", tmp_path)
+    assert code == 0 and re.search(r"need not reach the goals.*\n  sometimes\('the second seed'\)", output), (
+        output
+    )

@@ -1,0 +1,260 @@
+"""A mistake in a user's test or workload never passes, and is named in one sentence."""
+
+import re
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.cli import main
+from quorate.jepsen_like import (
+    Clients,
+    Fault,
+    History,
+    Nemesis,
+    SimpleWorkload,
+    check_linearizable,
+    judge,
+    sequential_model,
+)
+from quorate.jepsen_like.simulation import Stream
+from tests.jepsen_like.report.reading import read
+
+Run = Callable[..., None]
+VALID, INVALID, UNKNOWN, NO_VERDICT = 0, 1, 2, 254
+
+
+class Echo(quorate.Singleton[None]):
+    def echo(self) -> int:
+        return 1
+
+
+async def echo(node: quorate.Node) -> int:
+    return await (await node.singleton(quorate.Name(Echo, "echo"))).call(Echo.echo)
+
+
+@pytest.fixture
+def run(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs a function as a `sim_test`, which keeps its reports in `tmp_path`."""
+    monkeypatch.setattr("quorate.jepsen_like.testing.reports.REPORTS", tmp_path)
+
+    def run(function: Callable[..., Awaitable[object]], **options: Any) -> None:
+        calm: dict[str, Any] = {"seeds": 1, "nodes": 1, "faults": "none", "time_s": 2, "exports": [Echo]}
+        quorate.sim_test(**(calm | options))(function)(request=request)
+
+    return run
+
+
+def test_only_a_valid_verdict_is_true() -> None:
+    assert judge("mine", [], 1, "") and not judge("mine", [], 0, "") and not judge("mine", ["wrong"], 1, "")
+    history = History()
+    history.complete(2, history.invoke(1, 0, "read"), "ok", 1)
+    assert check_linearizable(history, "cas-register", initial=1)
+    assert not check_linearizable(history, "cas-register", initial=2)
+
+
+def test_a_test_without_a_success_is_unknown_and_names_the_missing_export(run: Run) -> None:
+    async def calls(clients: Clients) -> None:
+        await clients.call(echo)
+
+    async def insists(clients: Clients) -> None:
+        await clients.insist(echo, timeout_s=1)
+
+    with pytest.raises(
+        pytest.fail.Exception, match=r"unknown\n.*no operation succeeded.*\n.*no node exports"
+    ):
+        run(calls, exports=[])
+    with pytest.raises(TimeoutError, match="no node exports"):
+        run(insists, exports=[])
+
+
+def test_a_forgotten_await_fails_the_test(run: Run) -> None:
+    async def forgets(clients: Clients, nemesis: Nemesis) -> None:
+        await clients.insist(echo)
+        _ = clients.call(echo), clients.insist(echo), clients.repeat(nemesis.heal_all), nemesis.heal_all()
+
+    with pytest.raises(pytest.fail.Exception) as failure:
+        run(forgets)
+    named = re.findall(r"(\w+)\(...\) was never awaited", str(failure.value))
+    assert named == ["call", "insist", "repeat", "heal_all"]
+
+
+def test_faults_may_be_a_list_of_kinds(run: Run) -> None:
+    async def killed(nemesis: Nemesis, sim: Any) -> None:
+        assert {fault.kind for fault in nemesis.plan} == {"kill-one"}
+        await sim.run_for(2)
+
+    run(killed, faults=["kill-one"])
+
+
+def test_the_decorator_needs_no_parentheses(request: pytest.FixtureRequest) -> None:
+    @quorate.sim_test
+    async def bare() -> None:
+        pytest.skip("it ran")
+
+    with pytest.raises(pytest.skip.Exception, match="it ran"):
+        bare(request=request)
+
+
+def test_a_single_export_is_refused() -> None:
+    options: dict[str, Any] = {"exports": Echo}
+    with pytest.raises(quorate.ConfigError, match=r"write exports=\[Echo\]"):
+        quorate.sim_test(**options)
+
+
+def test_the_report_of_a_test_names_its_faults_and_the_owners_of_its_singletons(
+    run: Run, tmp_path: Path
+) -> None:
+    async def fails(clients: Clients, sim: Any) -> None:
+        await clients.repeat(lambda: clients.call(echo))
+        await clients.insist(echo)
+        await sim.run_for(1)
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        run(fails, faults=[Fault(4.0, "kill-one", 0.1, ("n1",))], time_s=5, shrink_s=0)
+    page = next(tmp_path.glob("*.html")).read_text()
+    assert re.search(r"1 fault</a>: kill-one n1 at 5", page.partition("</header>")[0])
+    first, second = read(page).data["claims"]
+    assert (first["key"], first["owner"], second["until"]) == ("echo", "n1", None)
+    assert first["fence"] < second["fence"] and first["until"] < second["from"]
+
+
+class Nothing(SimpleWorkload):
+    exports: Any = (Echo,)
+
+    def draw(self, random: Stream) -> Any:
+        return "ask", "echo", None
+
+    async def ask(self, node: quorate.Node, key: str, value: None) -> int:
+        return await echo(node)
+
+
+def counted(history: History) -> Any:
+    return judge("mine", [], len(history), "")
+
+
+def late_none(history: History) -> Any:
+    assert history[0]
+
+
+def a_bool(history: History) -> Any:
+    return True
+
+
+def no_pair(state: int, value: None) -> Any:
+    return state
+
+
+class Good(Nothing):
+    checkers = (counted,)
+
+
+class Typo(Nothing):
+    checker = (counted,)
+
+
+class OneExport(Good):
+    exports: Any = Echo
+
+
+class Bool(Nothing):
+    checkers = (a_bool,)
+
+
+class LateNone(Nothing):
+    checkers = (late_none,)
+
+
+class NoPair(Nothing):
+    model = sequential_model("echo", initial=0, writes={"ask": no_pair})
+
+
+class TwoValues(Good):
+    def draw(self, random: Stream) -> Any:
+        return "ask", None
+
+
+class NoMethod(Good):
+    def draw(self, random: Stream) -> Any:
+        return "aks", "echo", None
+
+
+class Asserts(Good):
+    async def ask(self, node: quorate.Node, key: str, value: None) -> int:
+        raise AssertionError("two\nlines")
+
+
+class Rare(Good):
+    async def ask(self, node: quorate.Node, key: str, value: None) -> int:
+        quorate.sometimes(node.name == "", "never")
+        return await echo(node)
+
+
+def sim(workload: str, *options: str) -> int:
+    calm = ["--nodes", "1", "--seeds", "1", "--faults", "none", "--time", "1", "--rate", "2"]
+    return main(["jepsen", "sim", "--workload", f"{__name__}:{workload}", *calm, *options])
+
+
+@pytest.mark.parametrize(
+    ("workload", "sentence"),
+    [
+        ("Nothing", "Nothing checks nothing"),
+        ("Typo", "write checkers=[...]"),
+        ("OneExport", "write exports=[Echo]"),
+        ("Bool", "the checker a_bool must be a verdict"),
+        ("LateNone", "the checker late_none must be a verdict"),
+        ("NoPair", "must return (next state, reply), not 0"),
+        ("TwoValues", "draw must return"),
+        ("NoMethod", "has no such method"),
+    ],
+)
+def test_a_wrong_workload_has_no_verdict(
+    workload: str, sentence: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert sim(workload) == NO_VERDICT
+    (line,) = capsys.readouterr().err.splitlines()
+    assert sentence in line
+
+
+def test_a_wrong_draw_is_found_before_real_processes_start(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["jepsen", "run", "--workload", f"{__name__}:TwoValues", "--nodes", "1"]) == NO_VERDICT
+    assert "draw must return" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_a_wrong_workload_has_no_verdict_in_child_processes_either(capfd: pytest.CaptureFixture[str]) -> None:
+    assert sim("NoPair", "--seeds", "1..2", "-j", "2") == NO_VERDICT
+    (line,) = capfd.readouterr().err.splitlines()
+    assert "must return (next state, reply)" in line
+
+
+def test_an_error_of_an_operation_is_one_line_that_begins_with_its_message(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert sim("Asserts") == INVALID
+    line = r"errors: AssertionError: two lines \(ask echo at [\d.]+ s\) in ask \(test_mistakes.py:\d+\) < "
+    assert re.search(line, capsys.readouterr().out)
+
+
+def test_a_missed_goal_stays_unknown_when_the_history_is_judged_again(tmp_path: Path) -> None:
+    assert sim("Rare", "--report", str(tmp_path)) == UNKNOWN
+    again = ["jepsen", "report", "--workload", f"{__name__}:Rare", "--out", str(tmp_path / "again")]
+    missed, reached = tmp_path / "history-1.jsonl", tmp_path / "history-2.jsonl"
+    assert main([*again, str(missed)]) == UNKNOWN
+    for folder in (tmp_path, tmp_path / "again"):
+        index = (folder / "index.html").read_text()
+        assert "<title>unknown: 1 run of" in index and "was never true" in index and "no seed" not in index
+
+    reached.write_text(missed.read_text().replace('"held":false', '"held":true'))
+    assert main([*again, str(missed), str(reached)]) == VALID
+    reached.write_text(missed.read_text().replace('"held":false', '"hold":true'))
+    assert main([*again, str(reached)]) == NO_VERDICT
+
+
+def test_the_report_of_a_workload_has_the_owners_of_its_singletons(tmp_path: Path) -> None:
+    assert sim("Good", "--report", str(tmp_path)) == VALID
+    (claim,) = read(next(tmp_path.glob("*seed-1.html")).read_text()).data["claims"]
+    assert (claim["key"], claim["owner"]) == ("echo", "n1")
