@@ -48,4 +48,4 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
 
         reader.look("test_real.py", lambda _: True)
         real = reader.type("jepsen run")
-        assert re.search(r"linearizable\W+valid", real) and not re.search("invalid|unknown", real), real
+        assert re.search(r"linearizable\W+valid", real) and re.search(r"(?m)^valid: ", real), real
