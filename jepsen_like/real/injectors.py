@@ -389,7 +389,7 @@ async def rot(strike: Strike) -> None:
                     )
                 await _exit(strike, machine)
                 await _empty(strike, machine)
-                outcome = "it refused to start, and the others filled an empty directory"
+                outcome = "it refused to start, and got an empty directory"
             strike.detail += (
                 f"{'; ' if strike.detail else ''}{machine.name}: {said.get(machine.name)}, {outcome}"
             )

@@ -11,7 +11,6 @@ import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, TypeVar
@@ -71,6 +70,7 @@ class RealRun:
             try:
                 ends: list[asyncio.Future[Any]] = [work, stopping, cluster.failure]
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                stop.clear()
                 finished = self._finished(work)
             finally:
                 for task in (work, checking, stopping):
@@ -78,7 +78,6 @@ class RealRun:
                 await asyncio.gather(work, checking, stopping, return_exceptions=True)
             self.phase = "checking"
             logs = await cluster.collect()
-        stop.clear()
         history = cluster.context.history
         return self._record(history, *await self._checked(history, stop, finished=finished), logs)
 
@@ -133,8 +132,10 @@ class RealRun:
         while True:
             await asyncio.sleep(pause_s)
             began_s = cluster.context.now
-            with suppress(Exception):  # only the final check decides anything
-                self.so_far = await _in_background(partial(check, list(cluster.context.entries)))
+            checking = _in_background(partial(check, list(cluster.context.entries)))
+            await asyncio.wait([checking])
+            if checking.exception() is None:  # only the final check decides anything
+                self.so_far = checking.result()
             pause_s = max(CHECK_S, 20 * (cluster.context.now - began_s))  # the nodes need the processors
 
     def _finished(self, work: "asyncio.Task[None]") -> bool:
@@ -165,29 +166,32 @@ class RealRun:
     async def _checked(
         self, history: History, stop: asyncio.Event, *, finished: bool
     ) -> tuple[list[Verdict], list[Window]]:
-        """Return what the workload's checkers say. If they fail or are interrupted, the run is unknown, but not lost."""
+        """Return what the workload's checkers say. A failed `assert` makes the run invalid, and any other end unknown."""
         workload, context = self.cluster.workload, self.cluster.context
 
         def check() -> tuple[list[Verdict], list[Window]]:
             if finished:
                 return workload.check(context)
-            errors = judge("errors", context.surprises, 1, "undocumented errors")
-            return [one for one in (*workload.check_so_far(history), errors) if one.outcome == "invalid"], []
+            return [one for one in workload.check_so_far(history) if one.outcome == "invalid"], []
 
         checking, stopping = _in_background(check), asyncio.create_task(stop.wait())
         ends: list[asyncio.Future[Any]] = [checking, stopping]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
+        summary = "the workload's checkers did not finish"
+        windows: list[Window] = []
         if checking.cancel():
-            doubt = "they were interrupted"
+            verdicts = [judge("checkers", [], 1, summary, doubts=["they were interrupted"])]
         elif (error := checking.exception()) is not None:
-            doubt = told(error)
+            problems = [told(error)] if isinstance(error, AssertionError) else []
+            verdicts = [judge("checkers", problems, 1, summary, doubts=[told(error)])]
         else:
             verdicts, windows = checking.result()
-            if finished and self.choice.kinds:
-                verdicts.append(check_evidence(history, self.nemesis.records, ok_in_faults_min=SERVED_MIN))
-            return verdicts, windows
-        return [judge("checkers", [], 1, "the workload's checkers did not finish", doubts=[doubt])], []
+        if (errors := context.surprises) and all(one.checker != "errors" for one in verdicts):
+            verdicts.append(judge("errors", errors, 1, "undocumented errors"))
+        if finished and self.choice.kinds:
+            verdicts.append(check_evidence(history, self.nemesis.records, ok_in_faults_min=SERVED_MIN))
+        return verdicts, windows
 
     def _record(
         self, history: History, verdicts: list[Verdict], windows: list[Window], logs: dict[str, str]
@@ -232,7 +236,7 @@ def _in_background(work: Callable[[], T]) -> "asyncio.Future[T]":
     def run() -> None:
         try:
             result.set_result(work())
-        except Exception as error:  # noqa: BLE001 -- the caller gets it
+        except BaseException as error:  # noqa: BLE001 -- the caller gets it, also `SystemExit` and `pytest.fail`
             result.set_exception(error)
 
     threading.Thread(target=run, name="checker", daemon=True).start()

@@ -51,10 +51,10 @@ def damage(directory: Path, how: Harm, position: float) -> str | None:
 
 
 def _files(directory: Path) -> dict[Path, os.stat_result]:
-    """The regular files that are not empty, sorted by path."""
+    """The regular files that hold data, sorted by path."""
     paths = sorted(Path(folder, name) for folder, _, names in os.walk(directory) for name in names)
     found = {path: path.stat() for path in paths if path.is_file() and not path.is_symlink()}
-    return {path: status for path, status in found.items() if status.st_size}
+    return {path: status for path, status in found.items() if status.st_size and path.name.lower() != "lock"}
 
 
 def _active(files: dict[Path, os.stat_result]) -> Path:

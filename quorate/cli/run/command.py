@@ -24,6 +24,7 @@ from quorate.jepsen_like.report import document, junit, render, summarise
 from .view import Progress, print_result, print_start
 
 PICTURE_S = 0.25
+SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as_json: bool) -> int:
@@ -31,7 +32,19 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
     people = people_console(json=as_json, to_stderr=False)
     for path in filter(None, (report and report / "results.json", junit_file)):
         _write(path, "")  # fails now, rather than after the run
-    record, interrupted = asyncio.run(_run(spec, people))
+    handlers = {number: signal.getsignal(number) for number in SIGNALS}
+    try:
+        record, interrupted = asyncio.run(_run(spec, people))
+        _save(record, people, report, junit_file, as_json=as_json)
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
+
+
+def _save(
+    record: RunRecord, people: Console, report: Path | None, junit_file: Path | None, *, as_json: bool
+) -> None:
     summary = summarise(record)
     if report is not None:
         _write(report / "history.jsonl", kept(record))
@@ -44,7 +57,6 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
     print_result(people, record, summary, None if report is None else str(report / "index.html"))
     if as_json:
         print_json(document(summary))
-    return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
 
 
 async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
@@ -62,8 +74,10 @@ async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
         interrupted = True
         stop.set()
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, interrupt)
+    # These outlast the loop, so that no signal keeps the files from being written.
+    loop = asyncio.get_running_loop()
+    for number in SIGNALS:
+        signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(interrupt))
     showing = asyncio.create_task(_show(run, people))
     await asyncio.wait([running])
     showing.cancel()

@@ -79,7 +79,12 @@ class Pages(Workload):
 
 class BrokenChecker(StoreWorkload):
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
-        raise KeyError("balance")
+        raise SystemExit("no balance")
+
+
+class AssertingChecker(StoreWorkload):
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        raise AssertionError("no balance")
 
 
 class StallingLedger(Ledger):

@@ -166,10 +166,13 @@ def test_faults_that_miss_the_program_are_no_evidence_and_its_crash_at_sigterm_i
 
 
 @pytest.mark.long
-def test_a_checker_that_fails_does_not_lose_the_run() -> None:
-    record = run(f"{PLANTS}:BrokenChecker", "none", 0.5, nodes=1)
-    assert record.outcome == "unknown" and len(record.history)
-    assert "KeyError: 'balance' in check" in verdict(record, "checkers").summary
+@pytest.mark.parametrize(
+    ("workload", "outcome"), [("BrokenChecker", "unknown"), ("AssertingChecker", "invalid")]
+)
+def test_a_checker_that_fails_does_not_lose_the_run(workload: str, outcome: str) -> None:
+    record = run(f"{PLANTS}:{workload}", "none", 0.5, nodes=1)
+    assert record.outcome == outcome and len(record.history)
+    assert "no balance in check" in verdict(record, "checkers").summary
 
 
 @pytest.mark.long

@@ -119,3 +119,8 @@ def test_a_real_node_refuses_its_damaged_directory_or_has_every_write(tmp_path: 
     started = asyncio.run(main())
     assert started["tail", True] == 8
     assert all(started[how, True] and started[how, False] for how in HARMS[:3]), started
+
+
+def test_a_lock_file_is_never_the_damaged_one(tmp_path: Path) -> None:
+    (tmp_path / "lock").write_text("4711")
+    assert damage(tmp_path, "cut", 0.9) is None
