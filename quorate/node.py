@@ -73,7 +73,7 @@ from quorate.registry import (
     state_store,
 )
 from quorate.registry.states import replica
-from quorate.registry.states.sqlite import Database, SqliteFile
+from quorate.registry.states.sqlite import Database
 from quorate.registry.states.voters import VoterStates
 
 from .cluster_store import (
@@ -535,7 +535,7 @@ class Node(ProcessNode):
 
     def _database_on(self, disk: Disk) -> Database:
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
-        return SqliteFile(disk.describe(replica.FILE), replica.SCHEMA, one_of_several=True)
+        return replica.open_file(disk.describe(replica.FILE))
 
     def link_up(self, peer: Peer, lane: SignalLane) -> None:
         warn_of_peer(self.name, self._features, peer, self._setup)

@@ -4,18 +4,24 @@ Each function is one transaction. The database itself says how far it is, so a c
 
 A replica below the floor begins again with the first page of another one. It then alternates between storing a page
 and applying the journal up to the position of that page. So a copy may take longer than the journal reaches back.
+
+SQLite has no checksums. So each row has one, which is checked when the row is read. The mark has one too, which also covers the
+sum of those of the rows. That sum and the structure of the file are checked when it is opened, which finds missing and old rows.
 """
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from crc32c import crc32c
+
 from quorate.consensus import KeyValue
 
 from .journal import Progress, after, changes_of, prefix_of
+from .sqlite import Damaged, SqliteFile
 
 FILE = "states.db"
 SCHEMA = """
@@ -24,8 +30,16 @@ PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
 PRAGMA secure_delete = OFF;
 PRAGMA journal_size_limit = 16777216;
-CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL);
-CREATE TABLE IF NOT EXISTS mark (cluster BLOB NOT NULL, position INTEGER NOT NULL, whole_at INTEGER NOT NULL, rest BLOB);
+PRAGMA recursive_triggers = ON;  -- REPLACE then runs row_removed
+BEGIN;
+CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, crc INTEGER NOT NULL, value BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS mark (
+    cluster BLOB NOT NULL, position INTEGER NOT NULL, whole_at INTEGER NOT NULL, rest BLOB, crc INTEGER NOT NULL
+);
+CREATE TABLE IF NOT EXISTS total AS SELECT 0 AS crcs;
+CREATE TRIGGER IF NOT EXISTS row_added AFTER INSERT ON rows BEGIN UPDATE total SET crcs = crcs + NEW.crc; END;
+CREATE TRIGGER IF NOT EXISTS row_removed AFTER DELETE ON rows BEGIN UPDATE total SET crcs = crcs - OLD.crc; END;
+COMMIT;
 """
 PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
 
@@ -50,10 +64,26 @@ class Page(NamedTuple):
     rest: bytes | None
 
 
+def open_file(path: str | Path) -> SqliteFile:
+    return SqliteFile(path, SCHEMA, check_replica=check)
+
+
+def check(database: Connection) -> None:
+    """Raise `Damaged` if the structure is broken, or rows are missing or old. Reads the whole file, without holding the GIL."""
+    (problem,) = database.execute("PRAGMA integrity_check(1)").fetchone()
+    if problem != "ok":
+        raise Damaged(f"its structure is damaged ({problem.splitlines()[-1]})")
+    sums = database.execute("SELECT crcs = (SELECT ifnull(sum(crc), 0) FROM rows) FROM total")
+    if sums.fetchall() != [(True,)]:
+        raise Damaged("the checksum of all rows is wrong")
+
+
 def read_mark(database: Connection, cluster: bytes | None) -> Mark:
     """Raises `OSError` if the replica is not of this cluster, whose revisions would mean something else. None: any cluster."""
-    row = database.execute("SELECT * FROM mark").fetchone()
-    mark = Mark(cluster or b"") if row is None else Mark(*row)
+    row = database.execute("SELECT cluster, position, whole_at, rest, crc FROM mark").fetchone()
+    mark = Mark(cluster or b"") if row is None else Mark(*row[:-1])
+    if row is not None and row[-1] != _mark_crc(database, mark):
+        raise Damaged("the checksum of its position is wrong")
     if cluster not in (None, mark.cluster):
         raise OSError(f"{FILE} belongs to another cluster. Stop this node, and move {FILE}* away")
     return mark
@@ -65,7 +95,7 @@ def read_progress(database: Connection, cluster: bytes) -> Progress:
 
 def write_mark(database: Connection, mark: Mark) -> Mark:
     database.execute("DELETE FROM mark")
-    database.execute("INSERT INTO mark VALUES (?, ?, ?, ?)", mark)
+    database.execute("INSERT INTO mark VALUES (?, ?, ?, ?, ?)", (*mark, _mark_crc(database, mark)))
     return mark
 
 
@@ -85,7 +115,7 @@ def apply(database: Connection, cluster: bytes, floor: int, journal: Sequence[Ke
             if value is None:
                 database.execute("DELETE FROM rows WHERE key = ?", (prefix + part,))
             else:
-                database.execute("INSERT OR REPLACE INTO rows VALUES (?, ?)", (prefix + part, value))
+                _write_rows(database, [(prefix + part, value)])
     return write_mark(database, mark._replace(position=records[-1].mod_revision)) if records else mark
 
 
@@ -94,10 +124,9 @@ def read_page(database: Connection, cluster: bytes, floor: int, prefix: bytes, s
     progress = read_progress(database, cluster)
     if not progress.is_current(floor):
         return None
-    query = "SELECT key, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
     rows: list[tuple[bytes, bytes]] = []
     page_bytes = 0
-    for key, value in database.execute(query, (max(prefix, start), _end(prefix))):
+    for key, value in _read_rows(database, max(prefix, start), _end(prefix)):
         if len(rows) >= PAGE_ROWS or page_bytes >= PAGE_BYTES:
             return Page(progress.position, rows, key)
         rows.append((key, value))
@@ -111,16 +140,19 @@ def store_page(database: Connection, mark: Mark, page: Page) -> Mark:
     if mark.rest == b"":
         database.execute("DELETE FROM rows")
         mark = mark._replace(position=page.position)
-    database.executemany("INSERT OR REPLACE INTO rows VALUES (?, ?)", page.rows)
+    _write_rows(database, page.rows)
     return write_mark(database, mark._replace(whole_at=max(mark.whole_at, page.position), rest=page.rest))
 
 
 def check_file(path: Path, cluster: bytes, floor: int) -> None:
-    """Raise `OSError` unless the file is a current replica. It blocks, as does `restore_file`."""
+    """Raise `OSError` unless the file is a current, undamaged replica. It blocks, as does `restore_file`."""
     try:
         with closing(_read_only(path)) as database:
             mark = read_mark(database, None)
-    except sqlite3.Error as error:
+            check(database)
+            for _ in _read_rows(database, b"", _end(b"")):
+                pass
+    except (sqlite3.Error, UnicodeDecodeError) as error:
         raise OSError(f"{path}: {error}") from error
     if mark.cluster != cluster:
         raise OSError(f"{path} belongs to another cluster")
@@ -140,6 +172,27 @@ def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyVa
                 write_mark(new, mark)
     except sqlite3.Error as error:
         raise OSError(f"cannot copy {source} to {target}: {error}") from error
+
+
+def _read_rows(database: Connection, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    query = "SELECT key, crc, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
+    for key, crc, value in database.execute(query, (start, end)):
+        if not (isinstance(key, bytes) and isinstance(value, bytes) and crc == _row_crc(key, value)):
+            raise Damaged("the checksum of a row is wrong")
+        yield key, value
+
+
+def _write_rows(database: Connection, rows: Iterable[tuple[bytes, bytes]]) -> None:
+    with_crcs = ((key, _row_crc(key, value), value) for key, value in rows)
+    database.executemany("INSERT OR REPLACE INTO rows (key, crc, value) VALUES (?, ?, ?)", with_crcs)
+
+
+def _row_crc(key: bytes, value: bytes) -> int:
+    return crc32c(value, crc32c(key, len(key)))
+
+
+def _mark_crc(database: Connection, mark: Mark) -> int:
+    return crc32c(repr((*mark, *database.execute("SELECT crcs FROM total"))).encode())
 
 
 def _read_only(path: Path) -> Connection:

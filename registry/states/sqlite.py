@@ -21,11 +21,17 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
 """
 ADD_FENCE = "INSERT OR IGNORE INTO quorate_fences VALUES (:owner, :fence)"
 RAISE_FENCE = "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence <= :fence"
-DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)  # the last: another schema
 NOT_SYNCED = (
     sqlite3.SQLITE_IOERR_FSYNC,
     sqlite3.SQLITE_IOERR_DIR_FSYNC,
 )  # other errors pass, as that of a full disk
+
+
+class Damaged(sqlite3.DatabaseError):
+    """Damage that SQLite itself does not notice."""
+
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
 
 
 class Database(Protocol):
@@ -41,13 +47,21 @@ class Database(Protocol):
 class SqliteFile:
     """A `Database`. The file is created when it is first needed, and used by one thread.
 
-    If it is `one_of_several` replicas, it is never used again once it was deleted, was found damaged, or could not be synced.
+    With `check_replica`, which runs before the first transaction, the file is one of several replicas. It is then never used
+    again once it was deleted, was found damaged, or could not be synced.
     """
 
-    def __init__(self, path: str | Path, schema: str, *, one_of_several: bool = False) -> None:
+    def __init__(
+        self,
+        path: str | Path,
+        schema: str,
+        *,
+        check_replica: Callable[[sqlite3.Connection], None] | None = None,
+    ) -> None:
         self._path = Path(path)
         self._schema = schema
-        self._one_of_several = one_of_several
+        self._one_of_several = check_replica is not None
+        self._check = check_replica
         self._thread = ThreadPoolExecutor(1, "quorate-sqlite")
         self._database: sqlite3.Connection | None = None
         self._damage = ""
@@ -63,21 +77,28 @@ class SqliteFile:
         if self._one_of_several and self._database is not None and not self._path.exists():
             self._damage = "it was deleted"
         if self._damage:
-            raise OSError(
-                f"{self._path}: {self._damage}. If another voter is ready, stop this node, and move {self._path.name}* away"
-            )
+            raise self._unusable()
         try:
             if self._database is None:
                 self._database = sqlite3.connect(self._path)
                 self._database.executescript(self._schema)
+            if self._check is not None:
+                self._check(self._database)
+                self._check = None
             with self._database:
                 return work(self._database)
-        except sqlite3.Error as error:
+        except (sqlite3.Error, UnicodeDecodeError) as error:  # the message may quote a damaged schema
             self._disconnect()
-            code = getattr(error, "sqlite_errorcode", 0)
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)
             if self._one_of_several and (code & 0xFF in DAMAGE or code in NOT_SYNCED):
                 self._damage = str(error)
+                raise self._unusable() from error
             raise OSError(f"{self._path}: {error}") from error
+
+    def _unusable(self) -> OSError:
+        return OSError(
+            f"{self._path}: {self._damage}. If another voter is ready, stop this node, and move {self._path.name}* away"
+        )
 
     def _disconnect(self) -> None:
         if self._database is not None:

@@ -19,7 +19,6 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.states import journal, replica
 from quorate.registry.states.journal import FLOOR, RECORDS, Progress
 from quorate.registry.states.port import Changes
-from quorate.registry.states.sqlite import SqliteFile
 from quorate.registry.states.voters import VoterStates
 from tests.core.links.support import free_port
 from tests.support import run
@@ -244,7 +243,7 @@ def test_a_read_raises_if_only_stale_and_empty_replicas_are_left() -> None:
             await writer.write(2 * LIMIT)
             for short in ("n1", "n2"):
                 sim.crash(short)
-                sim.disk(short).database().executescript("DROP TABLE mark; DROP TABLE rows")
+                sim.disk(short).database().executescript("DROP TABLE mark; DROP TABLE rows; DROP TABLE total")
             for short in sim.keepers:
                 sim.restart(short)
             await sim.run_for(10)
@@ -299,7 +298,7 @@ def test_a_copy_from_changing_replicas_is_exact_whenever_it_is_whole(seed: int) 
             replica.store_page(own, mark, page)
         position, whole = replica.read_progress(own, b"c")
         if whole:
-            assert dict(own.execute("SELECT * FROM rows")) == history[position]
+            assert dict(own.execute("SELECT key, value FROM rows")) == history[position]
             if draw.random() < 0.1:
                 floor = max(floor, position)
     for database in databases:
@@ -371,7 +370,7 @@ def test_a_file_is_used_again_after_a_full_disk_but_not_after_a_failed_sync(
         raise error
 
     async def main() -> None:
-        file = SqliteFile(tmp_path / replica.FILE, replica.SCHEMA, one_of_several=True)
+        file = replica.open_file(tmp_path / replica.FILE)
         errors = await asyncio.gather(file.run(fail), file.run(lambda _: None), return_exceptions=True)
         await file.close()
         assert [error is None for error in errors] == [False, passes]
@@ -410,6 +409,14 @@ def test_real_voters_replace_their_damaged_and_deleted_files_one_after_the_other
                     await nodes[number].close()
                     file.write_bytes(b"damaged" * 1000)
                     nodes[number] = await start(name)
+                elif number == 1:
+                    await nodes[number].close()
+                    with closing(sqlite3.connect(file)) as database, database:
+                        database.execute("UPDATE rows SET value = zeroblob(length(value))")
+                    nodes[number] = await start(name)
+                    await nodes[number].ready()
+                    reply = await states_of(nodes[number])._replicas.page(0, b"", b"")
+                    assert reply.rows and all(any(value) for _, value in reply.rows)  # from another node
                 else:
                     file.unlink()
                 await until(lambda: "move states.db* away" in nodes[number].health().why)  # noqa: B023 -- awaited here

@@ -1,0 +1,128 @@
+"""A damaged `states.db` gives the right rows or an error, and never other rows."""
+
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from quorate.consensus import KeyValue
+from quorate.registry.states import journal, replica
+from tests.support import run
+
+CLUSTER = b"cluster"
+OWNERS = [b"%02d/" % number for number in range(12)]
+
+Files = dict[str, bytes]
+
+
+def changes(revision: int) -> dict[bytes, bytes]:
+    """The first part of each owner needs more than one page."""
+    return {b"part-%d" % part: b"%d," % revision * (3 if part else 200) for part in range(4)}
+
+
+RECORDS = [
+    KeyValue(b"", journal.encode_record(owner, changes(revision)), revision, revision, 1)
+    for revision, owner in enumerate(OWNERS * 2, 1)
+]
+ROWS = {
+    owner + part: value
+    for revision, owner in enumerate(OWNERS, len(OWNERS) + 1)
+    for part, value in changes(revision).items()
+}
+
+
+def files_in(directory: Path) -> Files:
+    return {path.name: path.read_bytes() for path in directory.iterdir() if not path.name.endswith("-shm")}
+
+
+@pytest.fixture(scope="module")
+def left(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Files]:
+    """The files that a node leaves when it is killed, and when it stops. The pages are small, so that the trees are deep."""
+    directory = tmp_path_factory.mktemp("replica")
+    with closing(sqlite3.connect(directory / replica.FILE)) as database:
+        database.executescript("PRAGMA page_size = 512;" + replica.SCHEMA)
+        for record in RECORDS:
+            with database:
+                replica.apply(database, CLUSTER, 0, [record])
+            if record is RECORDS[-4]:
+                database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        killed = files_in(directory)
+    return {"killed": killed, "stopped": files_in(directory)}
+
+
+def read(directory: Path, files: Files) -> dict[bytes, bytes] | str:
+    """Do what a node does with these files: apply the rest of the journal, and read each owner. Return the rows or the error."""
+    shutil.rmtree(directory)
+    directory.mkdir()
+    for name, data in files.items():
+        (directory / name).write_bytes(data)
+
+    def work(database: sqlite3.Connection) -> dict[bytes, bytes]:
+        replica.apply(database, CLUSTER, 0, RECORDS)
+        pages = [replica.read_page(database, CLUSTER, 0, owner, b"") for owner in OWNERS]
+        return {key: value for page in pages if page for key, value in page.rows}
+
+    async def main() -> dict[bytes, bytes] | str:
+        file = replica.open_file(directory / replica.FILE)
+        try:
+            return await file.run(work)
+        except OSError as error:
+            return str(error)
+        finally:
+            await file.close()
+
+    return run(main())
+
+
+def damaged(files: Files, step: int) -> Iterator[tuple[str, Files]]:
+    for name, data in files.items():
+        yield f"{name} deleted", {other: files[other] for other in files if other != name}
+        for position in range(0, 8 * len(data), step):
+            offset, bit = divmod(position, 8)
+            flipped = data[:offset] + bytes([data[offset] ^ (1 << bit)]) + data[offset + 1 :]
+            yield f"bit {bit} of byte {offset} of {name} flipped", files | {name: flipped}
+        for offset in range(0, len(data), step):
+            yield f"{name} cut at {offset}", files | {name: data[:offset]}
+
+
+@pytest.mark.parametrize("end", ["killed", "stopped"])
+@pytest.mark.parametrize("step", [1009, pytest.param(199, marks=pytest.mark.long)])
+def test_no_damage_of_one_file_changes_what_is_read(
+    left: dict[str, Files], end: str, step: int, tmp_path: Path
+) -> None:
+    assert read(tmp_path, left[end]) == ROWS
+    for what, files in damaged(left[end], step):
+        found = read(tmp_path, files)
+        assert found == ROWS or "move states.db* away" in found, (what, found)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE mark SET position = position + 1",
+        "UPDATE rows SET value = x'00' WHERE rowid = (SELECT max(rowid) FROM rows)",
+        "UPDATE rows SET value = CAST(value AS TEXT)",
+        "DROP TRIGGER row_removed; DELETE FROM rows WHERE rowid = (SELECT max(rowid) FROM rows)",
+    ],
+)
+def test_a_file_that_is_intact_for_sqlite_is_neither_read_nor_restored(
+    left: dict[str, Files], statement: str, tmp_path: Path
+) -> None:
+    path = tmp_path / replica.FILE
+    path.write_bytes(left["stopped"][replica.FILE])
+    replica.check_file(path, CLUSTER, 1)
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(statement)
+    with pytest.raises(OSError, match="checksum"):
+        replica.check_file(path, CLUSTER, 1)
+    assert "move states.db* away" in read(tmp_path, files_in(tmp_path))
+
+
+def test_a_schema_that_is_not_text_is_damage_too(left: dict[str, Files], tmp_path: Path) -> None:
+    data = left["stopped"][replica.FILE].replace(b"CREATE TABLE rows", b"CREATE \xd4ABLE rows")
+    assert "move states.db* away" in read(tmp_path, {replica.FILE: data})
+    with pytest.raises(OSError, match=replica.FILE):
+        replica.check_file(tmp_path / replica.FILE, CLUSTER, 1)
