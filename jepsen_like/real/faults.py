@@ -126,8 +126,8 @@ class Limits:
             return "an attached cluster has no hooks for that"
         if {name, kind.group} & {*self._fatal}:
             return f"the workload {spec.workload} cannot survive it"
-        if kind.group == "clock" and runs_a_program(spec) and "clock" not in spec.faults:
-            return "libfaketime does not suit every program, so name the group to have it"
+        if kind.group == "clock" and runs_a_program(spec) and not {name, kind.group} & {*_words(spec)}:
+            return "libfaketime does not suit every program, so request it with --faults clock"
         if spec.nodes < kind.min_nodes:
             return f"it needs {kind.min_nodes} nodes"
         if "own-nodes" in way.needs and spec.nodes - spec.spares < 3:
@@ -159,7 +159,7 @@ def choose(spec: RealSpec) -> Choice:
     limits = Limits(spec)
     reasons = {kind: limits.why_not(kind) for kind in select(spec.faults, ALL_KINDS)}
     kinds = tuple(kind for kind, reason in reasons.items() if reason is None)
-    words = [word.strip() for word in spec.faults.split(",")]
+    words = _words(spec)
     for word in words:
         named = [kind for kind in reasons if word in (kind, ALL_KINDS[kind].group)]
         if named and not {*named} & {*kinds}:
@@ -173,6 +173,10 @@ def choose(spec: RealSpec) -> Choice:
     ]
     left_out = [(kind, reason) for kind, reason in reasons.items() if reason and kind in WAYS]
     return Choice(kinds, tuple(dict.fromkeys(required)), tuple(left_out))
+
+
+def _words(spec: RealSpec) -> list[str]:
+    return [word.strip() for word in spec.faults.split(",")]
 
 
 def plan_faults(spec: RealSpec, choice: Choice, timing: Timing) -> dict[str, Iterator[Fault]]:

@@ -110,3 +110,12 @@ def test_the_journal_waits_for_the_end_of_a_record_and_skips_one_that_was_cut(tm
     JournalWriter(reader.path).write("n3", "whole")
     assert list(reader.read()) == [["n1", "slow"], ["n3", "whole"]]
     reader.close()
+
+
+@pytest.mark.parametrize(("words", "has_it"), [("all,-clock-strobe", False), ("kill,clock-jump", True)])
+def test_another_program_gets_clock_faults_only_if_they_are_asked_for(
+    words: str, has_it: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(faults._PROBES, "faketime", lambda: None)
+    choice = choose(RealSpec(faults=words, network="proxy", node_command="true"))
+    assert ("clock-jump" in choice.kinds) == has_it
