@@ -33,7 +33,8 @@ from .checkers import (
 )
 from .history import Completion, History, HistoryError, Op
 from .linear import LinearResult, check_linearizable, parse_history, sequential_model
-from .nemesis import Fault, Nemesis, plan
+from .nemesis import Fault, Nemesis, PlanError, plan
+from .real.errors import CallFailed, HarnessError
 from .real.in_process.network import FaultyNetwork
 from .real.in_process.taps import Evidence
 from .record import FaultRecord, RunRecord, Window
@@ -52,6 +53,7 @@ from .workloads import WORKLOADS, PlannedOp, RunContext, Workload
 
 __all__ = [
     "WORKLOADS",
+    "CallFailed",
     "Clients",
     "Completion",
     "DiskFault",
@@ -60,6 +62,7 @@ __all__ = [
     "FaultRecord",
     "FaultyNetwork",
     "Hang",
+    "HarnessError",
     "History",
     "HistoryError",
     "Holding",
@@ -72,6 +75,7 @@ __all__ = [
     "NotSimulated",
     "Op",
     "Outcome",
+    "PlanError",
     "PlannedOp",
     "Result",
     "RunContext",

@@ -522,7 +522,7 @@ GROUPS: tuple[str, ...] = tuple(dict.fromkeys(kind.group for kind in KINDS.value
 
 ALL_KINDS: dict[str, Kind] = {
     kind.name: kind
-    for group in (*GROUPS, "restart")
+    for group in dict.fromkeys([*GROUPS, *(kind.group for kind in _REAL)])
     for kind in (*KINDS.values(), *_REAL)
     if kind.group == group
 }

@@ -27,6 +27,7 @@ from quorate.jepsen_like.simulation import SimEvent
 from quorate.jepsen_like.workloads import Workload, find_workload
 
 from .agent import Setup
+from .errors import HarnessError
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk
 from .hosts.workspace import Workspace, sweep
@@ -34,7 +35,7 @@ from .journal import JournalReader
 from .layout import Layout, RealContext, filled
 from .machine import Machine, Surroundings
 from .networks import find_network
-from .networks.backend import PORTS, Backend, HarnessError
+from .networks.backend import PORTS, Backend
 from .spec import RealSpec
 
 T = TypeVar("T")

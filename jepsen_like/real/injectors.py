@@ -9,7 +9,7 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import Literal, cast
+from typing import cast
 
 from quorate.consensus import DiskFailed
 from quorate.jepsen_like.nemesis import Fault, topology
@@ -17,8 +17,8 @@ from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
 
 from .cluster import RealCluster
 from .hosts.clocks import FakeClock
-from .hosts.damage import damage
-from .hosts.disks import SyscallFault
+from .hosts.damage import Harm, damage
+from .hosts.disks import How, SyscallFault
 from .layout import wall_offset_s
 from .machine import Machine
 from .networks.backend import Counts, Link, Shape
@@ -309,7 +309,7 @@ async def wall_clock(strike: Strike) -> None:
 
 async def failing_disk(strike: Strike) -> None:
     fault, workspace = strike.fault, strike.cluster.workspace
-    how: Literal["sync-slow", "sync-error", "write-error"] = "sync-slow"
+    how: How = "sync-slow"
     if fault.kind.endswith("-error"):
         how = "sync-error" if fault.kind == "disk-sync-error" else "write-error"
     delay_s = fault.amount or fault.for_s + PATIENCE_S
@@ -368,7 +368,7 @@ async def _let_errors_arrive(strike: Strike) -> None:
 async def rot(strike: Strike) -> None:
     """Kill the nodes and damage their files. One that then refuses to start gets an empty directory, as its error advises."""
     cluster = strike.cluster
-    how = cast(Literal["flip", "cut", "lose", "tail"], strike.fault.kind.removeprefix("rot-"))
+    how = cast(Harm, strike.fault.kind.removeprefix("rot-"))
     said: dict[str, str] = {}
     with cluster.holding(strike.nodes):
         await asyncio.gather(*(machine.kill() for machine in strike.machines))
@@ -384,7 +384,7 @@ async def rot(strike: Strike) -> None:
             if machine.end is not None:
                 if not machine.damaged:
                     cluster.findings.append(
-                        f"{machine.name} {machine.end.kind} after {said.get(machine.name)}, and did not blame its "
+                        f"{machine.name} {machine.end.kind} after {said.get(machine.name)}, without reporting a damaged "
                         f"directory: {machine.end.detail}"
                     )
                 await _exit(strike, machine)

@@ -16,7 +16,7 @@ _encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
 
 class JournalWriter:
-    """The end of an agent."""
+    """Appends an agent's records."""
 
     def __init__(self, path: Path | str) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
@@ -29,7 +29,7 @@ class JournalWriter:
 
 
 class JournalReader:
-    """The end of the harness. It creates the file."""
+    """Creates the file, and reads the records in the harness."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -13,7 +13,7 @@ from quorate.jepsen_like.workloads import RunContext
 APP = "jepsen"
 CLIENT_APP = "client"
 CLIENT_PORT = 1
-"""The port of a machine on which the clients' node listens, if a program of the user has port 0."""
+"""The port of a machine on which the clients' node listens, if the user's program occupies the first port."""
 
 PLACEHOLDERS = ("node", "name", "host", "port", "port2", "port3", "listen_host", "data_dir", "cluster")
 _PLACEHOLDER = re.compile(r"(?<!\$)\{([a-z_0-9]+)\}")

@@ -10,11 +10,11 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from quorate.core import QuorateError
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, SimEvent
 from quorate.jepsen_like.simulation.hosts import EventKind
 
 from .agent import Setup, Status
+from .errors import CallFailed
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk
 from .hosts.processes import ProcessGroup
@@ -25,10 +25,6 @@ from .networks.backend import Backend
 AGENT = "quorate.jepsen_like.real.agent"
 SEARCH_S = 0.5  # between two searches for the processes of a program, which read the whole table of processes
 LOG_LIMIT_BYTES = 4 << 20
-
-
-class CallFailed(QuorateError):
-    """A method of the workload has raised an exception on a real node. Its log has the traceback."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from quorate.core import ConfigError
 from quorate.jepsen_like.checkers import check_evidence
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import RunRecord, Window
-from quorate.jepsen_like.runs.runner import AFTER_S, SERVED_MIN, told
+from quorate.jepsen_like.runs.runner import AFTER_S, LATE_S, SERVED_MIN, told
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import carry_out
@@ -27,16 +27,12 @@ from quorate.presets import Preset, times_of
 
 from .attach.cluster import AttachedCluster
 from .cluster import RealCluster
+from .errors import CallFailed, HarnessError
 from .faults import choose, plan_faults
-from .machine import CallFailed
 from .nemesis import RealNemesis
-from .networks.backend import HarnessError
 from .spec import RealSpec
 
-OVERTIME_S = (
-    600.0  # for which operations are planned beyond the time of the spec, since faults may take longer
-)
-LATE_S = 60.0  # after the heal, until the clients must be done
+OVERTIME_S = 600.0  # operations are planned for this much longer, because faults may take longer
 SETTLE_S = 300.0  # for the workload's last probes and reads
 CHECK_S = 5.0  # between two checks of the history so far
 READS = 10  # tries to read the background writes
@@ -47,7 +43,7 @@ Phase = Literal["starting", "faults", "healing", "settling", "checking"]
 
 
 class RealRun:
-    """One run. Its attributes show the progress. Making it tries the computer's tools. Raises `ConfigError`, `PlanError`."""
+    """One run. Its attributes show the progress. The constructor probes for the tools that faults need. Raises `ConfigError`, `PlanError`."""
 
     def __init__(self, spec: RealSpec) -> None:
         self.choice = choose(spec)
@@ -61,7 +57,10 @@ class RealRun:
         self._time_s = spec.time_s  # until the heal
 
     async def run(self, stop: asyncio.Event | None = None) -> RunRecord:
-        """Run and judge. Setting `stop` ends the run early, and again the checkers. Raises `HarnessError` if the cluster does not start."""
+        """Run and judge. Raises `HarnessError` if the cluster does not start.
+
+        Setting `stop` ends the run early. Setting it again interrupts the checkers.
+        """
         stop = stop or asyncio.Event()
         async with self.cluster as cluster:
             work = asyncio.create_task(self._work())

@@ -28,7 +28,7 @@ def verdicts_in(found: object, source: str) -> tuple[list[Verdict], list[Window]
 
 
 def require_list(name: str, value: object) -> None:
-    """Raise `ConfigError` if a single thing stands where a list of them belongs."""
+    """Raise `ConfigError` if one value was given instead of a list."""
     if not isinstance(value, list | tuple | set | frozenset):
         shown = getattr(value, "__name__", None) or repr(value)
         raise ConfigError(f"{name} must be a list: write {name}=[{shown:.80}]")

@@ -49,6 +49,14 @@ _SPECIFYING = (
     "preset",
 )
 
+WorkloadOption = Annotated[
+    str, typer.Option(help="What the clients do: a name from `workloads`, or your own module:Class.")
+]
+NodesOption = Annotated[int, typer.Option(help="Number of nodes.", min=1, metavar="N")]
+PresetOption = Annotated[str, typer.Option(help="How fast failures are detected: local, lan or wan.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")]
+JunitOption = Annotated[Path | None, typer.Option(help="Write results as JUnit XML.", metavar="FILE")]
+
 
 class NoVerdict(CommandFailed):
     """There is no verdict, because the command line or the file is wrong."""
@@ -92,10 +100,8 @@ def jepsen(context: typer.Context) -> None:
 @jepsen_app.command()
 def sim(
     context: typer.Context,
-    workload: Annotated[
-        str, typer.Option(help="What the clients do: a name from `workloads`, or your own module:Class.")
-    ] = "registry",
-    nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, metavar="N")] = 5,
+    workload: WorkloadOption = "registry",
+    nodes: NodesOption = 5,
     members: Annotated[int, typer.Option(help="How many of them keep no log.", min=0, metavar="N")] = 0,
     spares: Annotated[
         int,
@@ -125,7 +131,7 @@ def sim(
     rate: Annotated[
         float, typer.Option(help="Operations per simulated second, by all clients together.", metavar="N")
     ] = 10.0,
-    preset: Annotated[str, typer.Option(help="How fast failures are detected: local, lan or wan.")] = "lan",
+    preset: PresetOption = "lan",
     jobs: Annotated[
         int | None,
         typer.Option(
@@ -165,9 +171,9 @@ def sim(
     report_all: Annotated[
         bool, typer.Option("--report-all", help="Write a page and a history for each seed.")
     ] = False,
-    junit: Annotated[Path | None, typer.Option(help="Write results as JUnit XML.", metavar="FILE")] = None,
+    junit: JunitOption = None,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first invalid seed.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+    json: JsonOption = False,
 ) -> None:
     """Run a workload on a simulated cluster under faults, for many seeds, and check what its clients saw.
 
@@ -224,10 +230,8 @@ def sim(
 @jepsen_app.command()
 def run(
     context: typer.Context,
-    workload: Annotated[
-        str, typer.Option(help="What the clients do: a name from `workloads`, or your own module:Class.")
-    ] = "registry",
-    nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, metavar="N")] = 5,
+    workload: WorkloadOption = "registry",
+    nodes: NodesOption = 5,
     time_s: Annotated[
         float,
         typer.Option(
@@ -264,7 +268,7 @@ def run(
     rate: Annotated[
         float, typer.Option(help="Operations per second, by all clients together.", metavar="N")
     ] = 20.0,
-    preset: Annotated[str, typer.Option(help="How fast failures are detected: local, lan or wan.")] = "lan",
+    preset: PresetOption = "lan",
     spares: Annotated[
         int, typer.Option(help="How many nodes keep the log, but have no vote at first.", min=0, metavar="N")
     ] = 0,
@@ -291,8 +295,8 @@ def run(
             help="Write index.html, results.json, history.jsonl and the nodes' logs.", metavar="DIR"
         ),
     ] = None,
-    junit: Annotated[Path | None, typer.Option(help="Write the result as JUnit XML.", metavar="FILE")] = None,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+    junit: JunitOption = None,
+    json: JsonOption = False,
 ) -> None:
     """Run a workload on real processes of this computer under faults, and check what its clients saw.
 
@@ -335,7 +339,7 @@ def _was_given(context: typer.Context, name: str) -> bool:
 
 @jepsen_app.command("faults")
 def list_faults(
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+    json: JsonOption = False,
 ) -> None:
     """List the kinds of faults for `--faults`, by group, and whether `sim` and `run` have them."""
     from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, KINDS
@@ -358,7 +362,7 @@ def list_faults(
 
 @jepsen_app.command("workloads")
 def list_workloads(
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+    json: JsonOption = False,
 ) -> None:
     """List the workloads for `--workload`."""
     from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, find_workload
@@ -401,7 +405,7 @@ def check(
     max_states: Annotated[
         int | None, typer.Option(help="Stop when this number of states is in memory.", min=1, metavar="N")
     ] = None,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")] = False,
+    json: JsonOption = False,
 ) -> None:
     """Check whether a history is linearizable. Exit codes: 0 valid, 1 invalid, 2 unknown, 254 no verdict.
 

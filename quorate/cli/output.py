@@ -5,6 +5,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import zip_longest
+from pathlib import Path
 from typing import Any
 
 from rich.console import Console
@@ -12,6 +13,9 @@ from rich.table import Table
 from rich.text import Text
 
 from quorate.core import Clock
+from quorate.core.runtime.real import write_file
+
+from .failures import CommandFailed
 
 _PIPED_WIDTH = 4096  # columns if stdout is not a terminal, so that lines are not wrapped for other programs
 _LISTED_NAMES = 10  # in a sentence
@@ -19,6 +23,14 @@ _ASKING = "no leader, asking for votes"
 _ROLES = {"pre_candidate": _ASKING, "candidate": _ASKING}  # instead of the names of these states
 _FACTS = {"owed_answers": "deferred replies"}
 _FOLDED_ROWS = 1000  # longer tables are not fitted to the terminal, because that takes more than a second
+
+
+def save_file(path: Path, text: str) -> None:
+    """Write a file. Raises `CommandFailed`."""
+    try:
+        write_file(path, text.encode("utf-8", "surrogatepass"))
+    except OSError as error:
+        raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
 
 
 def print_json(document: object) -> None:

@@ -12,8 +12,9 @@ from dataclasses import replace
 from quorate.core import ConfigError
 from quorate.jepsen_like.real.agent import ATTACHED, Setup
 from quorate.jepsen_like.real.cluster import LOOK_S, RealCluster
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.layout import Layout
-from quorate.jepsen_like.real.networks.backend import Backend, HarnessError
+from quorate.jepsen_like.real.networks.backend import Backend
 from quorate.jepsen_like.real.spec import RealSpec
 
 from .hooks import Hooks

@@ -18,8 +18,8 @@ from collections import defaultdict
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.workspace import private_directory
-from quorate.jepsen_like.real.networks.backend import HarnessError
 
 from .attachment import NEEDS, Attachment
 

@@ -8,8 +8,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from quorate.core import Address
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.layout import CLIENT_PORT
-from quorate.jepsen_like.real.networks.backend import Ability, Backend, Counts, HarnessError, Link, Shape
+from quorate.jepsen_like.real.networks.backend import Ability, Backend, Counts, Link, Shape
 
 from .attachment import NEEDS
 from .hooks import Hooks

@@ -12,7 +12,7 @@ from typing import ClassVar
 
 from quorate.core import QuorateError
 from quorate.jepsen_like.checkers import check_liveness
-from quorate.jepsen_like.real.networks.backend import HarnessError
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import Outcome, RunContext, Workload, no_surprises, on_all, probe
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from quorate.jepsen_like.real.networks.backend import HarnessError
+from quorate.jepsen_like.real.errors import HarnessError
 
 _NOT_INSTALLED = "Clock faults need Linux with libfaketime (package faketime or libfaketime)."
 

@@ -4,7 +4,6 @@ import asyncio
 import ctypes
 import errno
 import os
-import re
 import secrets
 import shutil
 import signal
@@ -18,9 +17,9 @@ from typing import Literal, Self
 
 import psutil
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.processes import ProcessGroup, failure_of
 from quorate.jepsen_like.real.hosts.workspace import Workspace, is_alive
-from quorate.jepsen_like.real.networks.backend import HarnessError
 
 DISK_BYTES = 2**30  # it takes only the memory that its files need
 START_TIMEOUT_S = 30.0
@@ -279,7 +278,7 @@ def _strace_options(how: How, delay_s: float) -> list[str]:
 
 def _files_under(directory: Path, pid: int) -> list[Path]:
     """Return the directory and its files as this process names them, without the process's own output."""
-    directory = Path(re.sub(r"^/proc/\d+/root", "", str(directory))).resolve()  # accept `SmallDisk.path` too
+    directory = directory.resolve()
     root = Path(f"/proc/{pid}/root")
     outputs = {Path(os.path.realpath(f"/proc/{pid}/fd/{fd}")) for fd in (1, 2)}
     files = [

@@ -16,8 +16,8 @@ from typing import Self
 
 import psutil
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.workspace import Workspace, find_processes, is_alive, kill_processes
-from quorate.jepsen_like.real.networks.backend import HarnessError
 
 
 class ProcessGroup:

@@ -26,7 +26,7 @@ from typing import Self
 
 import psutil
 
-from quorate.jepsen_like.real.networks.backend import HarnessError
+from quorate.jepsen_like.real.errors import HarnessError
 
 KILL_TIMEOUT_S = 10.0
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from quorate.core import Address, QuorateError
+from quorate.core import Address
 
 Link = tuple[str, str]
 """One direction between two nodes: (from, to)."""
@@ -18,10 +18,6 @@ Ability = Literal["cut", "delay", "loss", "bandwidth", "slow-reader", "reset"]
 
 PORTS = 4
 """How many ports each machine has."""
-
-
-class HarnessError(QuorateError):
-    """The harness could not do its own work on this machine. This says nothing about the system under test."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,8 +21,9 @@ from functools import cached_property
 from pathlib import Path
 
 from quorate.core import Address
+from quorate.jepsen_like.real.errors import HarnessError
 
-from .backend import PORTS, Ability, Backend, Counts, HarnessError, Link, Shape
+from .backend import PORTS, Ability, Backend, Counts, Link, Shape
 
 _FIRST_PORT = 7000  # below the ephemeral ports, so outgoing connections never take one
 _MAX_MACHINES = 254

@@ -23,8 +23,9 @@ from dataclasses import dataclass, field
 from typing import Literal, cast
 
 from quorate.core import Address
+from quorate.jepsen_like.real.errors import HarnessError
 
-from .backend import PORTS, Ability, Backend, Counts, HarnessError, Link, Shape
+from .backend import PORTS, Ability, Backend, Counts, Link, Shape
 from .owners import Owners, Stranger
 
 _FRONT = "127.0.0.1"

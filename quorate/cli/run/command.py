@@ -9,12 +9,11 @@ from pathlib import Path
 from rich.console import Console
 from rich.live import Live
 
-from quorate.cli.failures import INTERRUPTED, CommandFailed
-from quorate.cli.output import print_json
+from quorate.cli.failures import INTERRUPTED
+from quorate.cli.output import print_json, save_file
 from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
 from quorate.core import RealClock, sleep
-from quorate.core.runtime.real import write_file
 from quorate.jepsen_like.kept import kept
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
@@ -31,29 +30,29 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
     """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
     people = people_console(json=as_json, to_stderr=False)
     for path in filter(None, (report and report / "results.json", junit_file)):
-        _write(path, "")  # fails now, rather than after the run
+        save_file(path, "")  # fails now, rather than after the run
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
         record, interrupted = asyncio.run(_run(spec, people))
-        _save(record, people, report, junit_file, as_json=as_json)
+        _publish(record, people, report, junit_file, as_json=as_json)
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
     return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
 
 
-def _save(
+def _publish(
     record: RunRecord, people: Console, report: Path | None, junit_file: Path | None, *, as_json: bool
 ) -> None:
     summary = summarise(record)
     if report is not None:
-        _write(report / "history.jsonl", kept(record))
-        _write(report / "index.html", render(record))
-        _write(report / "results.json", json.dumps(document(summary), indent=1) + "\n")
+        save_file(report / "history.jsonl", kept(record))
+        save_file(report / "index.html", render(record))
+        save_file(report / "results.json", json.dumps(document(summary), indent=1) + "\n")
         for node, text in record.logs.items():
-            _write(report / f"{node}.log", text)
+            save_file(report / f"{node}.log", text)
     if junit_file is not None:
-        _write(junit_file, junit([summary]))
+        save_file(junit_file, junit([summary]))
     print_result(people, record, summary, None if report is None else str(report / "index.html"))
     if as_json:
         print_json(document(summary))
@@ -99,10 +98,3 @@ async def _show(run: RealRun, people: Console) -> None:
     while True:
         await sleep(clock, LINE_S)
         print(progress.line(), file=sys.stderr, flush=True)
-
-
-def _write(path: Path, text: str) -> None:
-    try:
-        write_file(path, text.encode("utf-8", "surrogatepass"))
-    except OSError as error:
-        raise CommandFailed(f"cannot write {path}: {error.strerror}") from error

@@ -15,11 +15,11 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from quorate.cli.failures import INTERRUPTED, CommandFailed
+from quorate.cli.failures import INTERRUPTED
 from quorate.cli.imports import search_here
-from quorate.cli.output import print_json
+from quorate.cli.output import print_json, save_file
 from quorate.core import ConfigError, RealClock
-from quorate.core.runtime.real import read_file, write_file
+from quorate.core.runtime.real import read_file
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import describe
 from quorate.jepsen_like.record import RunRecord
@@ -175,7 +175,7 @@ class _Campaign:
         if options.report is not None:
             self._write_report(result)
         if options.trace is not None:
-            self._write(options.trace, "".join(f"{line}\n" for line in result.trace))
+            save_file(options.trace, "".join(f"{line}\n" for line in result.trace))
         self.results[seed] = replace(result, history="", page="", trace=(), goals=())
         if result.outcome != "valid":
             self._failures += 1
@@ -195,19 +195,13 @@ class _Campaign:
 
     # -- files ---------------------------------------------------------------------------------------------
 
-    def _write(self, path: Path, text: str) -> None:
-        try:
-            write_file(path, text.encode("utf-8", "surrogatepass"))
-        except OSError as error:
-            raise CommandFailed(f"cannot write {path}: {error.strerror}") from error
-
     def _write_report(self, result: Result) -> None:
         assert self.options.report is not None
         if result.page:
             name = self.links[result.spec.seed] = report_name(result.summary)
-            self._write(self.options.report / name, result.page)
+            save_file(self.options.report / name, result.page)
         if result.history:
-            self._write(self.options.report / f"history-{result.spec.seed}.jsonl", result.history)
+            save_file(self.options.report / f"history-{result.spec.seed}.jsonl", result.history)
 
     def save(self) -> None:
         """Write the files that cover all runs, except those of `save_results`."""
@@ -216,19 +210,19 @@ class _Campaign:
         links = [self.links.get(result.spec.seed) for result in self._ordered()]
         missed = self.tally.goals.missed()
         if options.report is not None:
-            self._write(options.report / "index.html", index_page(summaries, links, missed))
+            save_file(options.report / "index.html", index_page(summaries, links, missed))
         if options.junit is not None:
             if missed:  # no single seed shows this, and CI systems look only at testcases
                 spec = options.spec
                 summaries.append(
                     summarise(RunRecord(spec.workload, None, spec.names, 0.0, History(), missed))
                 )
-            self._write(options.junit, junit(summaries))
+            save_file(options.junit, junit(summaries))
 
     def save_results(self, found: dict[str, Any]) -> None:
         if self.options.report is not None:
             text = json.dumps(found, indent=1, default=repr)
-            self._write(self.options.report / "results.json", text + "\n")
+            save_file(self.options.report / "results.json", text + "\n")
 
     def tell_files(self) -> None:
         options = self.options
@@ -323,11 +317,11 @@ class _Campaign:
         """Save a reduced run, with its report in the directory of the others."""
         name = f"{spec.workload.replace(':', '-')}-seed-{spec.seed}-small"
         path = (self.options.report or Path()) / f"{name}.json"
-        self._write(path, spec.dump())
+        save_file(path, spec.dump())
         if self.options.report is not None:
             again = run_one(spec, keep=Keep("all", "all"), command=self._replay(path))
-            self._write(self.options.report / f"{name}.html", again.page)
-            self._write(self.options.report / f"{name}.jsonl", again.history)
+            save_file(self.options.report / f"{name}.html", again.page)
+            save_file(self.options.report / f"{name}.jsonl", again.history)
         self.smaller.append(path)
         return path
 

@@ -5,9 +5,7 @@ from pathlib import Path
 
 from rich.text import Text
 
-from quorate.cli.failures import CommandFailed
-from quorate.cli.output import console
-from quorate.core.runtime.real import write_file
+from quorate.cli.output import console, save_file
 from quorate.jepsen_like.goals import Goals
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import RunSummary, index_page, render, summarise
@@ -32,7 +30,7 @@ def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outco
             number += 1
             name = f"{file.stem}-{number}.html"
         run = pages[name] = summarise(record)
-        _write(out / name, render(record))
+        save_file(out / name, render(record))
         people.print(Text.assemble(f"{file}: ", (run.outcome, COLOURS[run.outcome])), soft_wrap=True)
         carried = f"carried over from the run: {', '.join(record.carried)}" if record.carried else ""
         for line in (run.reason, carried, f"report: {out / name}"):
@@ -44,14 +42,7 @@ def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outco
         for problem in verdict.problems:
             people.print(Text(f"  {plain(problem)}"), soft_wrap=True)
     if len(pages) > 1 or missed:
-        _write(out / "index.html", index_page(list(pages.values()), list(pages), missed))
+        save_file(out / "index.html", index_page(list(pages.values()), list(pages), missed))
         people.print(Text(f"index: {out / 'index.html'}"), soft_wrap=True)
     outcomes = {run.outcome for run in pages.values()} | {verdict.outcome for verdict in missed}
     return "invalid" if "invalid" in outcomes else "unknown" if "unknown" in outcomes else "valid"
-
-
-def _write(path: Path, text: str) -> None:
-    try:
-        write_file(path, text.encode("utf-8"))
-    except OSError as error:
-        raise CommandFailed(f"cannot write {path}: {error.strerror}") from error

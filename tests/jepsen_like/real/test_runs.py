@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import os
 import re
 import shlex
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,14 +19,17 @@ import pytest
 
 from quorate.cli import main
 from quorate.jepsen_like.real import injectors
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.clocks import FakeClock
 from quorate.jepsen_like.real.hosts.workspace import is_alive, sweep
-from quorate.jepsen_like.real.networks.backend import HarnessError, Link, Shape
+from quorate.jepsen_like.real.networks.backend import Link, Shape
 from quorate.jepsen_like.real.networks.proxy import ProxyNetwork
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.report import render
 from quorate.jepsen_like.verdict import Verdict
+from quorate.jepsen_like.workloads import find_workload
 
 ROOT = Path(__file__).parents[3]
 PLANTS = "tests.jepsen_like.real.plants"
@@ -209,6 +214,30 @@ def test_an_interrupted_run_is_unknown_and_leaves_nothing(tmp_path: Path) -> Non
     assert json.loads((tmp_path / "results.json").read_text())["outcome"] == "unknown"
     assert len(children) >= 3
     assert not any(map(is_alive, children))
+
+
+@pytest.mark.long
+def test_interrupts_of_the_checkers_and_of_the_report_do_not_lose_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    released = threading.Event()
+
+    def hanging(*_: object) -> None:
+        os.kill(os.getpid(), signal.SIGINT)
+        released.wait()
+
+    def interrupted(record: RunRecord) -> str:
+        signal.raise_signal(signal.SIGINT)
+        return render(record)
+
+    monkeypatch.setattr(find_workload("store"), "check", hanging)
+    monkeypatch.setattr("quorate.cli.run.command.render", interrupted)
+    options = f"--workload store --nodes 1 --time 0.5 --faults none --report {tmp_path}"
+    try:
+        assert main(["jepsen", "run", *options.split()]) == 130
+    finally:
+        released.set()
+    assert json.loads((tmp_path / "results.json").read_text())["outcome"] == "unknown"
 
 
 @pytest.mark.long

@@ -9,7 +9,8 @@ import pytest
 from quorate.jepsen_like.real.attach.attachment import Attachment, RemoteNode
 from quorate.jepsen_like.real.attach.hooks import Hooks
 from quorate.jepsen_like.real.attach.network import HookNetwork
-from quorate.jepsen_like.real.networks.backend import Counts, HarnessError, Shape
+from quorate.jepsen_like.real.errors import HarnessError
+from quorate.jepsen_like.real.networks.backend import Counts, Shape
 from tests.support import run
 
 NODES = {name: RemoteNode("", name, (1, 1, 1), {"node": name}) for name in "ab"}

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import pytest
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.disks import SmallDisk, SyscallFault
 from quorate.jepsen_like.real.hosts.workspace import Workspace
-from quorate.jepsen_like.real.networks.backend import HarnessError
 from tests.jepsen_like.real.hosts.programs import Evaluator, evaluator, on_uvloop, until
 
 pytestmark = pytest.mark.long
@@ -103,7 +103,6 @@ async def test_only_writes_to_files_in_the_directory_fail(workspace: Workspace) 
         for directory, expected in [
             (workspace.path / "empty", ["1", "1", "1"]),
             (workspace.path / "disk", ["EIO", "1", "1"]),
-            (disk.path, ["EIO", "1", "1"]),
             (workspace.path, ["EIO", "EIO", "1"]),
         ]:
             fault = await SyscallFault.start(workspace, [process.group.pid], "write-error", directory)

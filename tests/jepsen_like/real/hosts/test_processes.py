@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.processes import ProcessGroup
 from quorate.jepsen_like.real.hosts.workspace import Workspace
-from quorate.jepsen_like.real.networks.backend import HarnessError
 from tests.jepsen_like.real.hosts.programs import FAMILY, alive, evaluator, on_uvloop, until
 
 pytestmark = pytest.mark.long

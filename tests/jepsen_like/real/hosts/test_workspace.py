@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.processes import ProcessGroup
 from quorate.jepsen_like.real.hosts.workspace import Workspace, sweep
-from quorate.jepsen_like.real.networks.backend import HarnessError
 from tests.jepsen_like.real.hosts.programs import FAMILY, alive, evaluator, on_uvloop, until
 
 HARNESS = """

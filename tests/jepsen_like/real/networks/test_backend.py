@@ -14,8 +14,9 @@ import pytest
 import uvloop
 
 from quorate.core import ConfigError
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.networks import find_network
-from quorate.jepsen_like.real.networks.backend import PORTS, Ability, Backend, Counts, HarnessError, Shape
+from quorate.jepsen_like.real.networks.backend import PORTS, Ability, Backend, Counts, Shape
 from quorate.jepsen_like.real.networks.netns import NamespaceNetwork
 from tests.core.links.support import until
 from tests.jepsen_like.real.networks.support import Lab, alive, laboratory, passes

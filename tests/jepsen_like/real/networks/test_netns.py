@@ -9,8 +9,8 @@ import psutil
 import pytest
 
 from quorate.core import ConfigError
+from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.networks import find_network, netns
-from quorate.jepsen_like.real.networks.backend import HarnessError
 from quorate.jepsen_like.real.networks.netns import NamespaceNetwork
 from quorate.jepsen_like.real.networks.proxy import ProxyNetwork
 from tests.core.links.support import until
