@@ -30,6 +30,7 @@ PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
 PRAGMA secure_delete = OFF;
 PRAGMA journal_size_limit = 16777216;
+PRAGMA temp_store = MEMORY;  -- for the statement journals of the triggers
 PRAGMA recursive_triggers = ON;  -- REPLACE then runs row_removed
 BEGIN;
 CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, crc INTEGER NOT NULL, value BLOB NOT NULL);
@@ -65,7 +66,27 @@ class Page(NamedTuple):
 
 
 def open_file(path: str | Path) -> SqliteFile:
-    return SqliteFile(path, SCHEMA, check_replica=check)
+    return SqliteFile(path, SCHEMA, check_replica=_prepare)
+
+
+def _prepare(database: Connection) -> None:
+    if [name for _, name, *_ in database.execute("PRAGMA table_info(rows)")] == ["key", "value"]:
+        _add_checksums(database)
+    check(database)
+
+
+def _add_checksums(database: Connection) -> None:
+    """Upgrade a file of the first format."""
+    database.create_function("row_crc", 2, _row_crc)
+    with database:
+        database.execute("BEGIN")
+        marks = database.execute("SELECT * FROM mark").fetchall()
+        for table in ("rows", "mark"):
+            database.execute(f"ALTER TABLE {table} ADD crc INTEGER")
+        database.execute("UPDATE rows SET crc = row_crc(key, value)")
+        database.execute("UPDATE total SET crcs = (SELECT ifnull(sum(crc), 0) FROM rows)")
+        for mark in marks:
+            write_mark(database, Mark(*mark))
 
 
 def check(database: Connection) -> None:

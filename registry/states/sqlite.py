@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, TypeVar
 
@@ -70,6 +71,9 @@ class SqliteFile:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._transaction, work)
 
     async def close(self) -> None:
+        if self._check is not None and (database := self._database) is not None:
+            with suppress(sqlite3.ProgrammingError):  # the thread has just closed it
+                database.interrupt()  # the check of a large file takes long
         await asyncio.get_running_loop().run_in_executor(self._thread, self._disconnect)
         self._thread.shutdown()
 

@@ -102,6 +102,7 @@ class VoterStates:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._progress = Progress(0, False)  # of this node's replica
         self._problem = ""  # of the last attempt to keep it up
+        self._unchecked: bytes | None = b""  # the first key whose row has not been read since the start
         self._journal_bytes, self._measured_at = 0, -inf
         if database is not None:
             self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
@@ -187,15 +188,19 @@ class VoterStates:
 
     def why_not_current(self) -> str:
         """Why this node should have a current replica but has none, as a text for users; or ""."""
-        if self._database is None or self._progress.is_current(self._replicas.floor()):
+        if self._database is None or (self._is_current() and self._unchecked is None):
             return ""
-        return f"it has no current replica of the states: {self._problem or 'it is catching up'}"
+        doing = "it is catching up" if self._unchecked is None else f"it is checking {replica.FILE}"
+        return f"it has no current replica of the states: {self._problem or doing}"
+
+    def _is_current(self) -> bool:
+        return self._progress.is_current(self._replicas.floor())
 
     async def wait_for_copies(self, limit_s: float) -> None:
         """Wait while other voters are copying, because they may need this node's replica for that."""
         with suppress(TimeoutError):
             async with timeout(self._clock, max(0.0, limit_s)):
-                while self._database is not None and not self.why_not_current():
+                while self._is_current():
                     found = await self._replicas.progress(self._store.status().voters)
                     if all(one is None or one.is_current(self._replicas.floor()) for one in found.values()):
                         break
@@ -214,19 +219,31 @@ class VoterStates:
             await sleep(self._clock, ROUND_S)
 
     async def _advance(self, database: Database, cluster: bytes) -> bool:
-        """Apply the journal. If rows are missing, also copy a page, and return True. Raises `OSError`."""
+        """Apply the journal. If rows are missing or unchecked, also copy or check a page, and return True. Raises `OSError`."""
         floor, records = self._replicas.floor(), self._store.peek_range(RECORDS).value
         mark = await database.run(lambda rows: replica.apply(rows, cluster, floor, records))
         self._progress = mark.progress()
         if mark.position < floor:
             mark = Mark(cluster, floor, rest=b"")  # the old rows stay until another replica has replied
         if mark.rest is None:
-            return False
+            return await self._check_page(database, cluster)
+        if mark.rest == b"":
+            self._unchecked = None  # all rows will be replaced
         page = await self._replicas.page(mark.position, b"", mark.rest)
         if mark.rest == b"":
             log.info("%s copies the states from another node", self._node.name)
         await database.run(lambda rows: replica.store_page(rows, mark, page))
         return True
+
+    async def _check_page(self, database: Database, cluster: bytes) -> bool:
+        """Read the next unchecked rows, which verifies their checksums. Returns whether there are more."""
+        if (start := self._unchecked) is None:
+            return False
+        page = await database.run(lambda rows: replica.read_page(rows, cluster, 0, b"", start))
+        if page is None:  # the replica is not whole yet
+            return False
+        self._unchecked = page.rest
+        return page.rest is not None
 
     def _serve(self, database: Database, read: Callable[..., Any], request: Request) -> None:
         async def reply() -> None:

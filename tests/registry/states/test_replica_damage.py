@@ -126,3 +126,20 @@ def test_a_schema_that_is_not_text_is_damage_too(left: dict[str, Files], tmp_pat
     assert "move states.db* away" in read(tmp_path, {replica.FILE: data})
     with pytest.raises(OSError, match=replica.FILE):
         replica.check_file(tmp_path / replica.FILE, CLUSTER, 1)
+
+
+def test_a_file_without_checksums_gets_them(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / replica.FILE)) as database, database:
+        database.execute("CREATE TABLE rows (key BLOB PRIMARY KEY, value BLOB NOT NULL)")
+        database.execute("CREATE TABLE mark (cluster BLOB, position INTEGER, whole_at INTEGER, rest BLOB)")
+        database.executemany("INSERT INTO rows VALUES (?, ?)", ROWS.items())
+        database.execute("INSERT INTO mark VALUES (?, ?, ?, ?)", replica.Mark(CLUSTER, len(RECORDS) - 1))
+    assert read(tmp_path, files_in(tmp_path)) == ROWS
+    replica.check_file(tmp_path / replica.FILE, CLUSTER, len(RECORDS))
+
+
+def test_a_replica_needs_no_temporary_directory() -> None:
+    """With the triggers, replacing a large row needs a statement journal. Containers often have nowhere to put it."""
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript(replica.SCHEMA)
+        assert database.execute("PRAGMA temp_store").fetchone() == (2,)

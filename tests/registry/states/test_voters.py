@@ -177,6 +177,27 @@ def test_a_replica_below_the_floor_copies_while_writes_go_on_and_is_not_ready_be
     simulate(main)
 
 
+def test_a_restarted_voter_is_ready_only_when_it_has_read_all_its_rows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with cluster() as sim:
+            await Writer(sim, "m").attempt(b"", {b"%d" % number: b"x" for number in range(9)})
+            await sim.run_for(2)
+            sim.crash("n3")
+            read, row_crc = set[bytes](), replica._row_crc
+
+            def noted(key: bytes, value: bytes) -> int:
+                read.add(key)
+                return row_crc(key, value)
+
+            monkeypatch.setattr(replica, "_row_crc", noted)
+            await until_ready(sim, "n3")
+            assert len(read) == 9
+
+    simulate(main)
+
+
 def test_all_voters_can_be_replaced_but_not_by_nodes_without_the_states() -> None:
     async def main() -> None:
         async with cluster(spares=3) as sim:
@@ -414,9 +435,6 @@ def test_real_voters_replace_their_damaged_and_deleted_files_one_after_the_other
                     with closing(sqlite3.connect(file)) as database, database:
                         database.execute("UPDATE rows SET value = zeroblob(length(value))")
                     nodes[number] = await start(name)
-                    await nodes[number].ready()
-                    reply = await states_of(nodes[number])._replicas.page(0, b"", b"")
-                    assert reply.rows and all(any(value) for _, value in reply.rows)  # from another node
                 else:
                     file.unlink()
                 await until(lambda: "move states.db* away" in nodes[number].health().why)  # noqa: B023 -- awaited here
