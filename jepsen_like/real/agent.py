@@ -38,7 +38,7 @@ from quorate.core import ConfigError, DataDirError, QuorateError, RealEntropy, r
 from quorate.core.authentication.tls import resolve_tls
 from quorate.jepsen_like.goals import collecting
 from quorate.jepsen_like.history import History, Op
-from quorate.jepsen_like.runs.runner import told
+from quorate.jepsen_like.runs.checking import told
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node

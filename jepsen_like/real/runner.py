@@ -19,10 +19,11 @@ from quorate.core import ConfigError
 from quorate.jepsen_like.checkers import check_evidence
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import RunRecord, Window
-from quorate.jepsen_like.runs.runner import AFTER_S, LATE_S, SERVED_MIN, told
+from quorate.jepsen_like.runs.checking import Checked, check_run, guarded, told, unfinished
+from quorate.jepsen_like.runs.runner import AFTER_S, LATE_S, SERVED_MIN
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
-from quorate.jepsen_like.workloads import carry_out
+from quorate.jepsen_like.workloads import carry_out, no_surprises
 from quorate.presets import Preset, times_of
 
 from .attach.cluster import AttachedCluster
@@ -55,21 +56,21 @@ class RealRun:
         """Provisional verdicts on the history so far."""
         self._verdicts: list[Verdict] = []
         self._time_s = spec.time_s  # until the heal
+        self._stopping, self._giving_up = asyncio.Event(), asyncio.Event()
 
-    async def run(self, stop: asyncio.Event | None = None) -> RunRecord:
-        """Run and judge. Raises `HarnessError` if the cluster does not start.
+    def interrupt(self) -> None:
+        """End the run early. The second call also gives up on the checkers."""
+        (self._giving_up if self._stopping.is_set() else self._stopping).set()
 
-        Setting `stop` ends the run early. Setting it again interrupts the checkers.
-        """
-        stop = stop or asyncio.Event()
+    async def run(self) -> RunRecord:
+        """Run and judge. Raises `HarnessError` if the cluster does not start."""
         async with self.cluster as cluster:
-            work = asyncio.create_task(self._work())
+            work = asyncio.create_task(_without_exit(self._work))
             checking = asyncio.create_task(self._check_so_far())
-            stopping = asyncio.create_task(stop.wait())
+            stopping = asyncio.create_task(self._stopping.wait())
             try:
                 ends: list[asyncio.Future[Any]] = [work, stopping, cluster.failure]
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-                stop.clear()
                 finished = self._finished(work)
             finally:
                 for task in (work, checking, stopping):
@@ -78,7 +79,7 @@ class RealRun:
             self.phase = "checking"
             logs = await cluster.collect()
         history = cluster.context.history
-        return self._record(history, *await self._checked(history, stop, finished=finished), logs)
+        return self._record(history, *await self._checked(history, finished=finished), logs)
 
     async def _work(self) -> None:
         spec, cluster, nemesis = self.spec, self.cluster, self.nemesis
@@ -162,32 +163,28 @@ class RealRun:
             )
         return error is None and work.done()
 
-    async def _checked(
-        self, history: History, stop: asyncio.Event, *, finished: bool
-    ) -> tuple[list[Verdict], list[Window]]:
-        """Return what the workload's checkers say. A failed `assert` makes the run invalid, and any other end unknown."""
+    async def _checked(self, history: History, *, finished: bool) -> Checked:
+        """Return what the workload's checkers say. Of a run that did not finish, only problems count."""
         workload, context = self.cluster.workload, self.cluster.context
 
-        def check() -> tuple[list[Verdict], list[Window]]:
+        def check() -> Checked:
             if finished:
-                return workload.check(context)
-            return [one for one in workload.check_so_far(history) if one.outcome == "invalid"], []
+                return check_run(workload, context)
+            verdicts, _ = guarded(lambda: (workload.check_so_far(history), []))
+            verdicts.append(no_surprises(context, len(history)))
+            return [one for one in verdicts if one.outcome == "invalid"], []
 
-        checking, stopping = _in_background(check), asyncio.create_task(stop.wait())
-        ends: list[asyncio.Future[Any]] = [checking, stopping]
+        checking, giving_up = _in_background(check), asyncio.create_task(self._giving_up.wait())
+        ends: list[asyncio.Future[Any]] = [checking, giving_up]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        stopping.cancel()
-        summary = "the workload's checkers did not finish"
+        giving_up.cancel()
         windows: list[Window] = []
         if checking.cancel():
-            verdicts = [judge("checkers", [], 1, summary, doubts=["they were interrupted"])]
-        elif (error := checking.exception()) is not None:
-            problems = [told(error)] if isinstance(error, AssertionError) else []
-            verdicts = [judge("checkers", problems, 1, summary, doubts=[told(error)])]
+            verdicts = [unfinished("it was interrupted")]
+        elif (error := checking.exception()) is not None:  # it is too late to refuse the workload
+            verdicts = [unfinished(str(error))]
         else:
             verdicts, windows = checking.result()
-        if (errors := context.surprises) and all(one.checker != "errors" for one in verdicts):
-            verdicts.append(judge("errors", errors, 1, "undocumented errors"))
         if finished and self.choice.kinds:
             verdicts.append(check_evidence(history, self.nemesis.records, ok_in_faults_min=SERVED_MIN))
         return verdicts, windows
@@ -235,11 +232,19 @@ def _in_background(work: Callable[[], T]) -> "asyncio.Future[T]":
     def run() -> None:
         try:
             result.set_result(work())
-        except BaseException as error:  # noqa: BLE001 -- the caller gets it, also `SystemExit` and `pytest.fail`
-            result.set_exception(error)
+        except BaseException as error:  # noqa: BLE001 -- the caller gets its text; a future refuses `StopIteration`
+            result.set_exception(RuntimeError(str(error)))
 
     threading.Thread(target=run, name="checker", daemon=True).start()
     return asyncio.wrap_future(result)
+
+
+async def _without_exit(work: Callable[[], Awaitable[None]]) -> None:
+    """A `SystemExit` of the workload would stop the event loop."""
+    try:
+        await work()
+    except SystemExit as error:
+        raise RuntimeError(told(error)) from error
 
 
 async def _within(limit_s: float, work: Awaitable[None], problem: str) -> None:

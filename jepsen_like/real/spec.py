@@ -110,6 +110,8 @@ class RealSpec:
 
 
 def _check_template(option: str, text: str) -> None:
+    if text.isspace():
+        raise ConfigError(f"{option} is empty")
     try:
         shlex.split(text)
     except ValueError as error:

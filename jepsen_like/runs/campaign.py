@@ -13,7 +13,6 @@ module adds one only for a run that raised or whose process died. Such a run is 
 
 import logging
 import re
-import traceback
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -34,8 +33,9 @@ from quorate.jepsen_like.simulation.trace import deliveries
 from quorate.jepsen_like.verdict import Outcome, judge
 from quorate.presets import Preset
 
+from .checking import told
 from .results import Keep, Result, Which
-from .runner import SHOWN_FRAMES, RunSpec, run
+from .runner import RunSpec, run
 
 MAX_SEEDS = 1_000_000
 RUN_LIMIT_S = 600.0
@@ -119,10 +119,8 @@ def _with_deliveries(record: RunRecord, spec: RunSpec, trace: Sequence[str]) -> 
 
 
 def _broken(spec: RunSpec, error: Exception) -> RunRecord:
-    """Return the record of a run whose checkers raised."""
-    frames = reversed(traceback.extract_tb(error.__traceback__)[-SHOWN_FRAMES:])
-    where = " < ".join(f"{one.name} ({one.filename.rpartition('/')[2]}:{one.lineno})" for one in frames)
-    verdict = judge("run", [f"{type(error).__name__}: {error} in {where}"], 1, "the run could not be judged")
+    """Return the record of a run that could not be judged."""
+    verdict = judge("run", [told(error)], 1, "the run could not be judged")
     return RunRecord(
         spec.workload, spec.seed, spec.names, spec.time_s, History(), (verdict,), command=spec.command()
     )

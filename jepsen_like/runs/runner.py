@@ -11,7 +11,6 @@ shrunk or replayed. A run that did not finish is never valid.
 import asyncio
 import json
 import shlex
-import traceback
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -28,14 +27,13 @@ from quorate.jepsen_like.nemesis import (
     Fault,
     Nemesis,
     PlanError,
-    StillDown,
     dump_plan,
     parse_plan,
     plan,
     select,
 )
 from quorate.jepsen_like.record import LeaderRecord, RunRecord, Window
-from quorate.jepsen_like.simulation import Hang, SimEvent, Simulation, SimulationError, Stream, simulate
+from quorate.jepsen_like.simulation import SimEvent, Simulation, Stream, simulate
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.watchdogs import Watchdogs
 from quorate.jepsen_like.workloads import (
@@ -49,6 +47,7 @@ from quorate.jepsen_like.workloads import (
 )
 from quorate.presets import Preset, times_of
 
+from .checking import check_run, told
 from .majority import MajorityProbe
 from .owners import Owners
 
@@ -62,7 +61,6 @@ AFTER_S = 4.0  # how long clients go on after the heal
 LATE_S = 60.0  # after the heal, until the clients must be done
 LEADER_LOOK_S = 0.1
 TURN_LIMIT_S = 0.03  # how long a node may hold its loop, however much data it has: a fifth of the shortest election timeout
-SHOWN_FRAMES = 4  # of an unexpected exception
 LATE_WATCHDOGS = 0.3  # the share of them that may testify when their node runs again
 SNAPSHOTS = (4_000, 64_000, 16 << 20)
 
@@ -265,8 +263,8 @@ def run(spec: RunSpec, *, trace: bool = False) -> RunRecord:
 
 def _proves_nothing(record: RunRecord) -> bool:
     """Whether clients were hardly served during the faults, and nothing else was found."""
-    doubtful = [verdict.checker for verdict in record.verdicts if not verdict.valid]
-    return doubtful == ["evidence"] and served_during(record.history, record.faults) < SERVED_MIN
+    doubtful = {verdict.checker for verdict in record.verdicts if not verdict.valid} - {"clients"}
+    return doubtful == {"evidence"} and served_during(record.history, record.faults) < SERVED_MIN
 
 
 def _run(spec: RunSpec, trace: bool) -> RunRecord:
@@ -280,25 +278,12 @@ def _run(spec: RunSpec, trace: bool) -> RunRecord:
             simulate(lambda: _main(this, trace), limit_s=full.time_s + LIMIT_S)
     except ConfigError:  # the spec cannot be run
         raise
-    except Exception as error:  # noqa: BLE001 -- any error means that the run did not finish
+    except (Exception, SystemExit) as error:  # noqa: BLE001 -- any error means that the run did not finish
         this.verdicts.append(judge("run", [told(error)], 1, "the run did not finish"))
     record = replace(_judged(this, spec), goals=tuple(goals.events))
     if (broken := goals.broken()) is not None:
         record = replace(record, verdicts=(broken, *record.verdicts))
     return record
-
-
-def told(error: BaseException) -> str:
-    """Describe the error that ended a run, in one line."""
-    cause = error.__cause__
-    text = f"{type(error).__name__}: {error}"
-    if isinstance(error, SimulationError | StillDown | TimeoutError):  # their messages say where
-        return (
-            text if cause is None or isinstance(error, Hang) else f"{text} ({type(cause).__name__}: {cause})"
-        )
-    frames = reversed(traceback.extract_tb(error.__traceback__)[-SHOWN_FRAMES:])
-    where = " < ".join(f"{one.name} ({one.filename.rpartition('/')[2]}:{one.lineno})" for one in frames)
-    return f"{text} in {where}"
 
 
 async def _main(this: _Run, trace: bool) -> None:
@@ -417,7 +402,7 @@ def _judged(this: _Run, spec: RunSpec) -> RunRecord:
     verdicts = this.verdicts
     context, nemesis = this.context, this.nemesis
     if context is not None and not verdicts:
-        found, windows = this.workload.check(context)
+        found, windows = check_run(this.workload, context)
         verdicts += found
     if nemesis is not None:
         if nemesis.findings:

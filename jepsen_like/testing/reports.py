@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 from quorate.core.runtime.real import write_file
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
-
-from .trial import unserved
+from quorate.jepsen_like.runs.checking import unserved
 
 if TYPE_CHECKING:  # `from quorate import *` must work without it
     import pytest

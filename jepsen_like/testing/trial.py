@@ -16,6 +16,7 @@ from quorate.jepsen_like.goals import Goals, collecting
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import Fault, Nemesis, Plan, shrink
 from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord, Window
+from quorate.jepsen_like.runs.checking import unserved
 from quorate.jepsen_like.runs.owners import Owners, statuses
 from quorate.jepsen_like.runs.runner import (
     ATTEMPTS,
@@ -212,14 +213,6 @@ def judge_body(error: BaseException | None) -> Verdict:
     """Valid if the body of a test has raised no error."""
     first_line = f"{type(error).__name__}: {error}".partition("\n")[0]
     return judge("test", [] if error is None else [first_line], 1, "the body of the test")
-
-
-def unserved(history: History) -> list[str]:
-    """Return a sentence if there were operations, and none of them succeeded."""
-    pairs = history.pairs()
-    if not pairs or any(pair.outcome == "ok" for pair in pairs):
-        return []
-    return [f"no operation succeeded, of {len(pairs):,} that were tried"]
 
 
 def without_evidence(faults: Sequence[FaultRecord]) -> list[str]:

@@ -9,6 +9,7 @@ from quorate.jepsen_like.goals import declared
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.linear import LinearResult, Model, check_linearizable
 from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.runs.checking import Checked, guarded
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_surprises, planned
@@ -39,11 +40,7 @@ class SimpleWorkload(Workload):
         if not judged and not declared(kind, *self.exports):
             raise ConfigError(f"{kind.__name__} checks nothing: give it a `model`, `checkers` or goals")
         for checker in self.checkers:
-            try:
-                found = checker(History())
-            except Exception:  # noqa: BLE001, S112 -- a checker need not accept an empty history
-                continue
-            verdicts_in(found, _result_of(checker))
+            _checked(checker, History())  # only to raise early; it need not accept an empty history
 
     @abstractmethod
     def draw(self, random: Stream) -> tuple[str, str, Any]:
@@ -81,11 +78,12 @@ class SimpleWorkload(Workload):
             linear = check_linearizable(history, self.model)
             verdicts, windows = [linear.verdict], list(linear.windows)
         for checker in self.checkers:
-            found, shown = verdicts_in(checker(history), _result_of(checker))
+            found, shown = _checked(checker, history)
             verdicts += found
             windows += shown
         return [*verdicts, no_surprises(context, len(history))], windows
 
 
-def _result_of(checker: object) -> str:
-    return f"the result of the checker {getattr(checker, '__name__', checker)}"
+def _checked(checker: Callable[[History], object], history: History) -> Checked:
+    source = f"the result of the checker {getattr(checker, '__name__', checker)}"
+    return guarded(lambda: verdicts_in(checker(history), source))

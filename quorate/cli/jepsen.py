@@ -74,6 +74,8 @@ class _Group(TyperGroup):
             raise
         except (QuorateError, OSError) as error:
             raise NoVerdict(one_line(error)) from error
+        except SystemExit as error:  # its code could pass for a verdict
+            raise NoVerdict(f"the command was ended by {error!r}, without a verdict") from error
         except Exception as error:
             if callable(getattr(error, "format_message", None)):  # wrong usage
                 raise NoVerdict(one_line(error)) from error

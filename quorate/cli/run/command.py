@@ -4,6 +4,7 @@ import asyncio
 import json
 import signal
 import sys
+from math import inf
 from pathlib import Path
 
 from rich.console import Console
@@ -23,14 +24,18 @@ from quorate.jepsen_like.report import document, junit, render, summarise
 from .view import Progress, print_result, print_start
 
 PICTURE_S = 0.25
+BLOCKED_S = (
+    3.0  # if the loop has not handled a signal for so long, the next one interrupts the code that blocks it
+)
 SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as_json: bool) -> int:
     """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
     people = people_console(json=as_json, to_stderr=False)
-    for path in filter(None, (report and report / "results.json", junit_file)):
-        save_file(path, "")  # fails now, rather than after the run
+    files = [report / name for name in ("results.json", "index.html", "history.jsonl")] if report else []
+    for path in filter(None, (*files, junit_file)):
+        save_file(path, "")  # fails before the run, and leaves no verdict of an earlier one
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
         record, interrupted = asyncio.run(_run(spec, people))
@@ -60,23 +65,35 @@ def _publish(
 
 async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
     """Return the record, and whether a signal has ended the run."""
-    run, stop = RealRun(spec), asyncio.Event()
+    run = RealRun(spec)
     print_start(people, run)
-    running = asyncio.create_task(run.run(stop))
-
+    running = asyncio.create_task(run.run())
+    loop = asyncio.get_running_loop()
     interrupted = False
+    unanswered_s = inf  # since when a signal has waited for the loop
 
     def interrupt() -> None:
-        nonlocal interrupted
+        nonlocal interrupted, unanswered_s
         if run.phase == "starting" and not interrupted:  # there is nothing to report yet
             running.cancel()
-        interrupted = True
-        stop.set()
+        interrupted, unanswered_s = True, inf
+        run.interrupt()
 
-    # These outlast the loop, so that no signal keeps the files from being written.
-    loop = asyncio.get_running_loop()
+    def handle(*_: object) -> None:
+        """This outlasts the loop, so that no signal keeps the files from being written."""
+        nonlocal unanswered_s
+        if running.done():
+            return
+        now_s = RealClock().monotonic()
+        if now_s - unanswered_s > BLOCKED_S:
+            unanswered_s = inf
+            raise KeyboardInterrupt
+        unanswered_s = min(unanswered_s, now_s)
+        loop.call_soon_threadsafe(interrupt)
+
     for number in SIGNALS:
-        signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(interrupt))
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # under nohup
+            signal.signal(number, handle)
     showing = asyncio.create_task(_show(run, people))
     await asyncio.wait([running])
     showing.cancel()

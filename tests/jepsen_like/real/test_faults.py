@@ -76,6 +76,7 @@ def test_all_is_what_the_computer_allows_and_says_what_is_missing() -> None:
         ("--workload tests.jepsen_like.real.plants:Pages", "needs --node-command"),
         ("--node-command 'serve {prot}'", "no placeholder {prot}"),
         ("--ready true", "--node-command, which is missing"),
+        ("--node-command ' '", "--node-command is empty"),
         ("--time nan", "the time must be"),
         ("--network wifi", "wifi"),
     ],

@@ -19,6 +19,7 @@ import pytest
 
 from quorate.cli import main
 from quorate.jepsen_like.real import injectors
+from quorate.jepsen_like.real.cluster import RealCluster
 from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.clocks import FakeClock
 from quorate.jepsen_like.real.hosts.workspace import is_alive, sweep
@@ -28,7 +29,7 @@ from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
-from quorate.jepsen_like.verdict import Verdict
+from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import find_workload
 
 ROOT = Path(__file__).parents[3]
@@ -216,6 +217,11 @@ def test_an_interrupted_run_is_unknown_and_leaves_nothing(tmp_path: Path) -> Non
     assert not any(map(is_alive, children))
 
 
+def briefly(report: Path) -> int:
+    options = f"--workload store --nodes 1 --time 0.5 --faults none --report {report}"
+    return main(["jepsen", "run", *options.split()])
+
+
 @pytest.mark.long
 def test_interrupts_of_the_checkers_and_of_the_report_do_not_lose_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -223,21 +229,57 @@ def test_interrupts_of_the_checkers_and_of_the_report_do_not_lose_the_run(
     released = threading.Event()
 
     def hanging(*_: object) -> None:
-        os.kill(os.getpid(), signal.SIGINT)
-        released.wait()
+        while not released.wait(0.05):  # as an impatient user does
+            os.kill(os.getpid(), signal.SIGINT)
 
     def interrupted(record: RunRecord) -> str:
+        released.set()
         signal.raise_signal(signal.SIGINT)
         return render(record)
 
     monkeypatch.setattr(find_workload("store"), "check", hanging)
     monkeypatch.setattr("quorate.cli.run.command.render", interrupted)
-    options = f"--workload store --nodes 1 --time 0.5 --faults none --report {tmp_path}"
-    try:
-        assert main(["jepsen", "run", *options.split()]) == 130
-    finally:
-        released.set()
+    assert briefly(tmp_path) == 130
     assert json.loads((tmp_path / "results.json").read_text())["outcome"] == "unknown"
+
+
+@pytest.mark.long
+def test_one_interrupt_after_the_run_lets_the_checkers_finish(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def collect(self: RealCluster) -> dict[str, str]:
+        signal.raise_signal(signal.SIGINT)
+        loop = asyncio.get_running_loop()
+
+        def slow(*_: object) -> tuple[list[Verdict], list[Any]]:
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0.1), loop).result(10)
+            return [judge("slow", [], 1, "")], []
+
+        monkeypatch.setattr(self.workload, "check", slow)
+        return {}
+
+    monkeypatch.setattr(RealCluster, "collect", collect)
+    assert briefly(tmp_path) == 130
+    assert json.loads((tmp_path / "results.json").read_text())["outcome"] == "valid"
+
+
+@pytest.mark.long
+def test_interrupts_end_a_workload_that_blocks_the_harness(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def settle(*_: object) -> None:
+        children.extend(set(psutil.Process().children()) - before)
+        while True:
+            signal.raise_signal(signal.SIGINT)
+
+    before = set(psutil.Process().children())
+    children: list[psutil.Process] = []
+    monkeypatch.setattr("quorate.cli.run.command.BLOCKED_S", 0.01)
+    monkeypatch.setattr(find_workload("store"), "settle", settle)
+    (tmp_path / "index.html").write_text("valid, from an earlier run")
+    assert briefly(tmp_path) == 130
+    assert children and not any(map(is_alive, children))
+    assert not (tmp_path / "index.html").read_text()
 
 
 @pytest.mark.long

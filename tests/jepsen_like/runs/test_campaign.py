@@ -111,13 +111,13 @@ def test_a_run_says_how_it_is_repeated() -> None:
     assert result.summary.command == "do it again" and "do it again" in result.page
 
 
-def test_a_checker_that_raises_makes_the_run_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_checker_that_raises_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     def check(*_: object) -> None:
         raise ZeroDivisionError("counted nothing")
 
     monkeypatch.setattr(RegistryWorkload, "check", check)
     summary = run_one(SPEC).summary
-    assert summary.outcome == "invalid"
+    assert summary.outcome == "unknown"
     assert "counted nothing in check (test_campaign.py:" in summary.verdicts[0].problems[0]
 
 

@@ -1,6 +1,7 @@
 """A mistake in a user's test or workload never passes, and is named in one sentence."""
 
 import re
+import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from quorate.jepsen_like import (
     Fault,
     History,
     Nemesis,
+    RunContext,
     SimpleWorkload,
     check_linearizable,
     judge,
@@ -193,6 +195,56 @@ class Rare(Good):
         return await echo(node)
 
 
+class OwnCheck(Asserts):
+    def check(self, context: RunContext) -> Any:
+        return (counted(context.history),), ()
+
+
+class NoVerdicts(Nothing):
+    def check(self, context: RunContext) -> Any:
+        return [], []
+
+
+class NoneCheck(Nothing):
+    def check(self, context: RunContext) -> Any:
+        return None
+
+
+class NeverServed(Good):
+    async def ask(self, node: quorate.Node, key: str, value: None) -> int:
+        raise TimeoutError
+
+
+def stops(history: History) -> Any:
+    next(op for op in history if op.f == "absent")
+
+
+def exits(history: History) -> Any:
+    sys.exit()
+
+
+def fails(history: History) -> Any:
+    pytest.fail("money lost")
+
+
+class Stops(Nothing):
+    checkers = (stops, exits, counted)
+
+
+class FailsAndStops(Nothing):
+    checkers = (fails, stops)
+
+
+class ExitsAtTheEnd(Good):
+    async def settle(self, context: RunContext) -> None:
+        sys.exit()
+
+
+class ExitsInDraw(Good):
+    def draw(self, random: Stream) -> Any:
+        sys.exit()
+
+
 def sim(workload: str, *options: str) -> int:
     calm = ["--nodes", "1", "--seeds", "1", "--faults", "none", "--time", "1", "--rate", "2"]
     return main(["jepsen", "sim", "--workload", f"{__name__}:{workload}", *calm, *options])
@@ -209,6 +261,8 @@ def sim(workload: str, *options: str) -> int:
         ("NoPair", "must return (next state, reply), not 0"),
         ("TwoValues", "draw must return"),
         ("NoMethod", "has no such method"),
+        ("NoneCheck", "check must return (verdicts, windows), not None"),
+        ("ExitsInDraw", "SystemExit"),
     ],
 )
 def test_a_wrong_workload_has_no_verdict(
@@ -217,6 +271,28 @@ def test_a_wrong_workload_has_no_verdict(
     assert sim(workload) == NO_VERDICT
     (line,) = capsys.readouterr().err.splitlines()
     assert sentence in line
+
+
+@pytest.mark.parametrize("command", ["sim", pytest.param("run", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("workload", "code", "said"),
+    [
+        ("OwnCheck", INVALID, "two lines"),
+        ("NoVerdicts", UNKNOWN, "returned no verdict"),
+        ("NeverServed", UNKNOWN, "no operation succeeded"),
+        ("Stops", UNKNOWN, "StopIteration"),
+        ("FailsAndStops", INVALID, "money lost"),
+        ("ExitsAtTheEnd", INVALID, "SystemExit"),
+    ],
+)
+def test_a_workload_that_goes_wrong_is_never_valid_and_keeps_its_history(
+    command: str, workload: str, code: int, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = f"--workload {__name__}:{workload} --nodes 1 --faults none --time 1 --report {tmp_path}"
+    seeds = ["--seeds", "1"] if command == "sim" else []
+    assert main(["jepsen", command, *options.split(), *seeds]) == code
+    assert said in " ".join(capsys.readouterr().out.split())
+    assert '"invoke"' in next(tmp_path.glob("history*.jsonl")).read_text()
 
 
 def test_a_wrong_draw_is_found_before_real_processes_start(capsys: pytest.CaptureFixture[str]) -> None:
