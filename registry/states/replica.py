@@ -42,6 +42,7 @@ CREATE TRIGGER IF NOT EXISTS row_added AFTER INSERT ON rows BEGIN UPDATE total S
 CREATE TRIGGER IF NOT EXISTS row_removed AFTER DELETE ON rows BEGIN UPDATE total SET crcs = crcs - OLD.crc; END;
 COMMIT;
 """
+NO_CRC = 0  # of a row that is older than the checksums
 PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
 
 
@@ -76,15 +77,12 @@ def _prepare(database: Connection) -> None:
 
 
 def _add_checksums(database: Connection) -> None:
-    """Upgrade a file of the first format."""
-    database.create_function("row_crc", 2, _row_crc)
+    """Upgrade a file of the first format. Its rows are not rewritten, because there may be no room for that."""
     with database:
         database.execute("BEGIN")
         marks = database.execute("SELECT * FROM mark").fetchall()
         for table in ("rows", "mark"):
-            database.execute(f"ALTER TABLE {table} ADD crc INTEGER")
-        database.execute("UPDATE rows SET crc = row_crc(key, value)")
-        database.execute("UPDATE total SET crcs = (SELECT ifnull(sum(crc), 0) FROM rows)")
+            database.execute(f"ALTER TABLE {table} ADD crc INTEGER NOT NULL DEFAULT {NO_CRC}")
         for mark in marks:
             write_mark(database, Mark(*mark))
 
@@ -198,7 +196,9 @@ def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyVa
 def _read_rows(database: Connection, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
     query = "SELECT key, crc, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
     for key, crc, value in database.execute(query, (start, end)):
-        if not (isinstance(key, bytes) and isinstance(value, bytes) and crc == _row_crc(key, value)):
+        if not (
+            isinstance(key, bytes) and isinstance(value, bytes) and crc in (NO_CRC, _row_crc(key, value))
+        ):
             raise Damaged("the checksum of a row is wrong")
         yield key, value
 

@@ -128,13 +128,16 @@ def test_a_schema_that_is_not_text_is_damage_too(left: dict[str, Files], tmp_pat
         replica.check_file(tmp_path / replica.FILE, CLUSTER, 1)
 
 
-def test_a_file_without_checksums_gets_them(tmp_path: Path) -> None:
+def test_a_file_without_checksums_is_used_without_being_rewritten(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / replica.FILE)) as database, database:
         database.execute("CREATE TABLE rows (key BLOB PRIMARY KEY, value BLOB NOT NULL)")
         database.execute("CREATE TABLE mark (cluster BLOB, position INTEGER, whole_at INTEGER, rest BLOB)")
         database.executemany("INSERT INTO rows VALUES (?, ?)", ROWS.items())
         database.execute("INSERT INTO mark VALUES (?, ?, ?, ?)", replica.Mark(CLUSTER, len(RECORDS) - 1))
     assert read(tmp_path, files_in(tmp_path)) == ROWS
+    with closing(sqlite3.connect(tmp_path / replica.FILE)) as database:
+        checked = database.execute("SELECT key FROM rows WHERE crc").fetchall()
+    assert checked == [(key,) for key in ROWS if key.startswith(OWNERS[-1])]  # written since
     replica.check_file(tmp_path / replica.FILE, CLUSTER, len(RECORDS))
 
 
