@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.core import ConfigError
+from quorate.jepsen_like.goals import declared
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import StillDown
 from quorate.jepsen_like.record import Window
@@ -32,11 +33,11 @@ def check_run(workload: Workload, context: RunContext) -> Checked:
                 raise ConfigError(f"check must return (verdicts, windows), not {found!r:.80}")
 
     verdicts, windows = guarded(check)
-    if not verdicts:
-        verdicts.append(judge("checkers", [], 1, "nothing was checked", doubts=["check returned no verdict"]))
+    verdicts += unjudged(workload, verdicts)
     if context.surprises and all(one.checker != "errors" for one in verdicts):
         verdicts.append(no_surprises(context, len(context.history)))
-    if doubts := unserved(context.history) if context.history.pairs() else ["no operation was tried"]:
+    empty = all(op.process == "nemesis" for op in context.history)
+    if doubts := ["no operation was tried"] if empty else unserved(context.history):
         verdicts.append(judge("clients", [], 1, "the run proves nothing", doubts=doubts))
     return verdicts, windows
 
@@ -54,6 +55,13 @@ def guarded(check: Callable[[], Checked]) -> Checked:
 
 def unfinished(why: str, *, failed: bool = False) -> Verdict:
     return judge("checkers", [why] if failed else [], 1, "a checker did not finish", doubts=[why])
+
+
+def unjudged(workload: Workload, verdicts: list[Verdict]) -> list[Verdict]:
+    """Return the verdict `unknown` if the workload has neither goals nor a verdict of its own."""
+    if any(one.checker != "errors" for one in verdicts) or declared(type(workload), *workload.exports):
+        return []
+    return [judge("checkers", [], 1, "nothing was checked", doubts=["the checkers returned no verdict"])]
 
 
 def unserved(history: History) -> list[str]:

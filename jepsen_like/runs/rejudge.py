@@ -17,6 +17,7 @@ from quorate.jepsen_like.report.excerpts import shown_windows
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, RunContext, find_workload
 
+from .checking import unjudged
 from .runner import SERVED_MIN
 
 _RANK = {"valid": 0, "unknown": 1, "invalid": 2}
@@ -67,13 +68,15 @@ def _bare(text: str, workload: str | None, model: Model | None) -> RunRecord:
 def _check(record: RunRecord, name: str) -> tuple[list[Verdict], list[Window]]:
     kind = find_workload(name)
     try:
-        verdicts, windows = kind().check(RunContext(record.nodes, history=record.history))
-    except HistoryError:
+        workload = kind()
+        verdicts, windows = workload.check(RunContext(record.nodes, history=record.history))
+    except (HistoryError, KeyboardInterrupt):
         raise
-    except Exception as error:  # noqa: BLE001 -- a user's checker may need the state of the run, and fail in any way
+    except BaseException as error:  # noqa: BLE001 -- a user's checker may need the state of the run, and fail in any way
         doubt = f"{name} cannot be checked from a history alone: {type(error).__name__}: {error}"
         return [judge("workload", [], 0, "its checkers did not run again", doubts=[doubt])], []
-    return [verdict for verdict in verdicts if verdict.checker != "errors"], windows
+    own = [verdict for verdict in verdicts if verdict.checker != "errors"]
+    return own + unjudged(workload, own), windows
 
 
 def _merged(old: RunRecord, redone: list[Verdict], windows: Sequence[Window]) -> RunRecord:

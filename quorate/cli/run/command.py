@@ -27,6 +27,7 @@ PICTURE_S = 0.25
 BLOCKED_S = (
     3.0  # if the loop has not handled a signal for so long, the next one interrupts the code that blocks it
 )
+ECHO_S = 0.5  # signals within this time count as one, since `timeout` sends two
 SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
@@ -34,11 +35,9 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
     """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
     people = people_console(json=as_json, to_stderr=False)
     files = [report / name for name in ("results.json", "index.html", "history.jsonl")] if report else []
-    for path in filter(None, (*files, junit_file)):
-        save_file(path, "")  # fails before the run, and leaves no verdict of an earlier one
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
-        record, interrupted = asyncio.run(_run(spec, people))
+        record, interrupted = asyncio.run(_run(spec, people, [*files, *filter(None, [junit_file])]))
         _publish(record, people, report, junit_file, as_json=as_json)
     finally:
         for number, handler in handlers.items():
@@ -63,37 +62,14 @@ def _publish(
         print_json(document(summary))
 
 
-async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
+async def _run(spec: RealSpec, people: Console, files: list[Path]) -> tuple[RunRecord, bool]:
     """Return the record, and whether a signal has ended the run."""
     run = RealRun(spec)
+    for path in files:
+        save_file(path, "")  # fails before the run, and leaves no verdict of an earlier one
     print_start(people, run)
     running = asyncio.create_task(run.run())
-    loop = asyncio.get_running_loop()
-    interrupted = False
-    unanswered_s = inf  # since when a signal has waited for the loop
-
-    def interrupt() -> None:
-        nonlocal interrupted, unanswered_s
-        if run.phase == "starting" and not interrupted:  # there is nothing to report yet
-            running.cancel()
-        interrupted, unanswered_s = True, inf
-        run.interrupt()
-
-    def handle(*_: object) -> None:
-        """This outlasts the loop, so that no signal keeps the files from being written."""
-        nonlocal unanswered_s
-        if running.done():
-            return
-        now_s = RealClock().monotonic()
-        if now_s - unanswered_s > BLOCKED_S:
-            unanswered_s = inf
-            raise KeyboardInterrupt
-        unanswered_s = min(unanswered_s, now_s)
-        loop.call_soon_threadsafe(interrupt)
-
-    for number in SIGNALS:
-        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # under nohup
-            signal.signal(number, handle)
+    interrupts = _Interrupts(run, running)
     showing = asyncio.create_task(_show(run, people))
     await asyncio.wait([running])
     showing.cancel()
@@ -102,7 +78,38 @@ async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
         print(sentence, file=sys.stderr)
     if running.cancelled():
         raise KeyboardInterrupt
-    return running.result(), interrupted
+    return running.result(), interrupts.seen
+
+
+class _Interrupts:
+    """Passes signals on to a run. Its handlers outlast the loop, so that no signal keeps the files from being written."""
+
+    def __init__(self, run: RealRun, running: "asyncio.Task[RunRecord]") -> None:
+        self.seen = False
+        self._run = run
+        self._running = running
+        self._last_s = -inf  # when the last signal came that counted
+        self._waiting_since_s = inf  # of the first signal that the loop has not handled yet
+        for number in SIGNALS:
+            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # under nohup
+                signal.signal(number, self._handle)
+
+    def _handle(self, *_: object) -> None:
+        if self._running.done():
+            return
+        now_s = RealClock().monotonic()
+        if now_s - self._waiting_since_s > BLOCKED_S:
+            self._waiting_since_s = inf
+            raise KeyboardInterrupt
+        if now_s - self._last_s > ECHO_S:
+            self._last_s, self._waiting_since_s = now_s, min(self._waiting_since_s, now_s)
+            self._running.get_loop().call_soon_threadsafe(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._run.phase == "starting" and not self.seen:  # there is nothing to report yet
+            self._running.cancel()
+        self.seen, self._waiting_since_s = True, inf
+        self._run.interrupt()
 
 
 async def _show(run: RealRun, people: Console) -> None:

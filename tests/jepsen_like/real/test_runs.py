@@ -248,7 +248,8 @@ def test_one_interrupt_after_the_run_lets_the_checkers_finish(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def collect(self: RealCluster) -> dict[str, str]:
-        signal.raise_signal(signal.SIGINT)
+        for _ in range(2):  # `timeout` signals its child, and then the whole group
+            signal.raise_signal(signal.SIGTERM)
         loop = asyncio.get_running_loop()
 
         def slow(*_: object) -> tuple[list[Verdict], list[Any]]:

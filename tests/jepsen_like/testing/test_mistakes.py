@@ -205,6 +205,20 @@ class NoVerdicts(Nothing):
         return [], []
 
 
+def empty(history: History) -> Any:
+    return []
+
+
+class EmptyList(Nothing):
+    checkers = (empty,)
+
+
+class Observer(Good):
+    async def act(self, context: RunContext, node: str, process: int, op: object) -> bool:
+        context.note("witness", "seen")
+        return True
+
+
 class NoneCheck(Nothing):
     def check(self, context: RunContext) -> Any:
         return None
@@ -233,6 +247,11 @@ class Stops(Nothing):
 
 class FailsAndStops(Nothing):
     checkers = (fails, stops)
+
+
+class Fails(Nothing):
+    def check(self, context: RunContext) -> Any:
+        pytest.fail("this object has seen nothing")
 
 
 class ExitsAtTheEnd(Good):
@@ -279,6 +298,7 @@ def test_a_wrong_workload_has_no_verdict(
     [
         ("OwnCheck", INVALID, "two lines"),
         ("NoVerdicts", UNKNOWN, "returned no verdict"),
+        ("EmptyList", UNKNOWN, "returned no verdict"),
         ("NeverServed", UNKNOWN, "no operation succeeded"),
         ("Stops", UNKNOWN, "StopIteration"),
         ("FailsAndStops", INVALID, "money lost"),
@@ -293,6 +313,26 @@ def test_a_workload_that_goes_wrong_is_never_valid_and_keeps_its_history(
     assert main(["jepsen", command, *options.split(), *seeds]) == code
     assert said in " ".join(capsys.readouterr().out.split())
     assert '"invoke"' in next(tmp_path.glob("history*.jsonl")).read_text()
+
+
+def test_notes_are_enough_for_a_verdict_but_an_empty_history_is_not() -> None:
+    assert sim("Observer") == VALID
+    assert sim("Good", "--rate", "0.0001") == UNKNOWN
+
+
+@pytest.mark.parametrize("workload", ["NoVerdicts", "EmptyList", "Fails"])
+def test_a_valid_history_is_unknown_to_a_workload_that_gives_no_verdict(
+    workload: str, tmp_path: Path
+) -> None:
+    assert sim("Good", "--report", str(tmp_path)) == VALID
+    options = ["--workload", f"{__name__}:{workload}", "--out", str(tmp_path / "again")]
+    assert main(["jepsen", "report", str(tmp_path / "history-1.jsonl"), *options]) == UNKNOWN
+
+
+def test_a_refused_run_keeps_the_last_report(tmp_path: Path) -> None:
+    (tmp_path / "history.jsonl").write_text("kept")
+    assert main(["jepsen", "run", "--faults", "parttion", "--report", str(tmp_path)]) == NO_VERDICT
+    assert (tmp_path / "history.jsonl").read_text() == "kept"
 
 
 def test_a_wrong_draw_is_found_before_real_processes_start(capsys: pytest.CaptureFixture[str]) -> None:
