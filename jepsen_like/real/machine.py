@@ -161,11 +161,13 @@ class Machine:
         return self._process is not None and self._process.stopped()
 
     async def close(self) -> None:
-        await self.kill()
-        if self._orders is not None:
-            self._orders.close()
-        if self.small_disk is not None:
-            await self.small_disk.close()
+        try:
+            await self.kill()
+        finally:  # a loop that shuts down has cancelled the task that watches the process
+            if self._orders is not None:
+                self._orders.close()
+            if self.small_disk is not None:
+                await self.small_disk.close()
 
     async def _watch(self, process: ProcessGroup) -> None:
         code = await process.wait()

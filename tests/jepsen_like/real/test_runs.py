@@ -1,6 +1,7 @@
 """Whole runs on real processes. The first one is the smoke run of `make test`; `make jepsen` has the long ones."""
 
 import asyncio
+import gc
 import json
 import os
 import re
@@ -281,6 +282,7 @@ def test_interrupts_end_a_workload_that_blocks_the_harness(
     assert briefly(tmp_path) == 130
     assert children and not any(map(is_alive, children))
     assert not (tmp_path / "index.html").read_text()
+    gc.collect()  # an open socket would warn
 
 
 @pytest.mark.long

@@ -10,8 +10,8 @@ from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
-from quorate.jepsen_like.verdict import Verdict
-from quorate.jepsen_like.workloads import Outcome, PlannedOp, RunContext, Workload, no_surprises
+from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.jepsen_like.workloads import Outcome, PlannedOp, RunContext, Workload
 
 
 class Echo(Workload):
@@ -34,7 +34,7 @@ class Echo(Workload):
         return await context.operation(process, op.f, op.key, None, echo)
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
-        return [no_surprises(context, len(context.history))], []
+        return [judge("echoes", [], len(context.history.pairs()), "")], []
 
 
 @pytest.mark.long
