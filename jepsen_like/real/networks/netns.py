@@ -166,12 +166,11 @@ class NamespaceNetwork(Backend):
         switch = self._switch
         if switch is None:
             raise HarnessError("The netns network is not open.")
-        assert switch.stdin and switch.stdout and switch.stderr
+        assert switch.stdout and switch.stderr
         try:
             async with self._asking, asyncio.timeout(_PATIENCE_S):
                 self._requests += 1
-                if not switch.stdin.is_closing():
-                    switch.stdin.write(json.dumps([self._requests, shapes]).encode() + b"\n")
+                _send(switch, json.dumps([self._requests, shapes]) + "\n")
                 while line := await switch.stdout.readline():
                     request_id, rows = json.loads(line)
                     if request_id == self._requests:  # an earlier one was cancelled
@@ -200,7 +199,10 @@ class NamespaceNetwork(Backend):
 
     async def _run(self, argv: Sequence[str], text: str = "") -> str:
         process = await self._start(argv)
-        output, errors = await process.communicate(text.encode())
+        assert process.stdin
+        _send(process, text)
+        process.stdin.close()
+        output, errors = await process.communicate()
         with suppress(ValueError):  # the network was closed meanwhile
             self._processes.remove(process)
         if process.returncode:
@@ -217,6 +219,13 @@ class NamespaceNetwork(Backend):
             raise HarnessError(f"Cannot start {argv[0]}: {error}") from error
         self._processes.append(process)
         return process
+
+
+def _send(process: Process, text: str) -> None:
+    """Write to the process's standard input, unless it has exited: uvloop would raise."""
+    assert process.stdin
+    if not process.stdin.is_closing():
+        process.stdin.write(text.encode())
 
 
 def _probe() -> _Support:

@@ -49,7 +49,9 @@ async def erlang_node(folder: Path, name: str, cookie: str, silence_s: int) -> A
     finally:
         with suppress(ProcessLookupError):
             process.kill()
-        await process.communicate(b"\n")
+        assert process.stdin is not None
+        process.stdin.close()
+        await process.communicate()
 
 
 @asynccontextmanager

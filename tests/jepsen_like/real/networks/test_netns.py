@@ -3,10 +3,12 @@
 import asyncio
 import os
 import subprocess
+from asyncio.subprocess import Process
 from pathlib import Path
 
 import psutil
 import pytest
+import uvloop
 
 from quorate.core import ConfigError
 from quorate.jepsen_like.real.errors import HarnessError
@@ -65,6 +67,24 @@ def test_a_cancelled_request_is_harmless_and_a_dead_switch_is_an_error() -> None
                 await lab.network.counts()
 
     run(main())
+
+
+def test_a_command_may_exit_before_it_is_given_its_input(monkeypatch: pytest.MonkeyPatch) -> None:
+    network = NamespaceNetwork(["a"])
+    start = network._start
+
+    async def start_on_a_busy_machine(argv: list[str]) -> Process:
+        process = await start(argv)
+        await process.wait()
+        return process
+
+    async def main() -> None:
+        assert await network._run(["echo", "done"]) == "done\n"
+        with pytest.raises(HarnessError, match="failed: refused"):
+            await network._run(["sh", "-c", "echo refused >&2; exit 1"], "input")
+
+    monkeypatch.setattr(network, "_start", start_on_a_busy_machine)
+    uvloop.run(main())  # it raises for a write to a closed pipe, which asyncio ignores
 
 
 @pytest.mark.usefixtures("available")
