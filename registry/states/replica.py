@@ -24,7 +24,8 @@ from .journal import Progress, after, changes_of, prefix_of
 from .sqlite import Damaged, SqliteFile
 
 FILE = "states.db"
-SCHEMA = """
+_ROW_REMOVED = "CREATE TRIGGER IF NOT EXISTS row_removed AFTER DELETE ON rows BEGIN UPDATE total SET crcs = crcs - OLD.crc; END"
+SCHEMA = f"""
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
@@ -39,10 +40,10 @@ CREATE TABLE IF NOT EXISTS mark (
 );
 CREATE TABLE IF NOT EXISTS total AS SELECT 0 AS crcs;
 CREATE TRIGGER IF NOT EXISTS row_added AFTER INSERT ON rows BEGIN UPDATE total SET crcs = crcs + NEW.crc; END;
-CREATE TRIGGER IF NOT EXISTS row_removed AFTER DELETE ON rows BEGIN UPDATE total SET crcs = crcs - OLD.crc; END;
+{_ROW_REMOVED};
 COMMIT;
 """
-NO_CRC = 0  # of a row that is older than the checksums
+NO_CRC = 0  # of a row that is older than the checksums, until `check_page` reads it
 PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
 
 
@@ -71,13 +72,17 @@ def open_file(path: str | Path) -> SqliteFile:
 
 
 def _prepare(database: Connection) -> None:
-    if [name for _, name, *_ in database.execute("PRAGMA table_info(rows)")] == ["key", "value"]:
+    if _is_first_format(database):
         _add_checksums(database)
     check(database)
 
 
+def _is_first_format(database: Connection) -> bool:
+    return [name for _, name, *_ in database.execute("PRAGMA table_info(rows)")] == ["key", "value"]
+
+
 def _add_checksums(database: Connection) -> None:
-    """Upgrade a file of the first format. Its rows are not rewritten, because there may be no room for that."""
+    """Upgrade a file of the first format. Its rows follow page by page, because there may be no room to rewrite all at once."""
     with database:
         database.execute("BEGIN")
         marks = database.execute("SELECT * FROM mark").fetchall()
@@ -89,12 +94,16 @@ def _add_checksums(database: Connection) -> None:
 
 def check(database: Connection) -> None:
     """Raise `Damaged` if the structure is broken, or rows are missing or old. Reads the whole file, without holding the GIL."""
-    (problem,) = database.execute("PRAGMA integrity_check(1)").fetchone()
-    if problem != "ok":
-        raise Damaged(f"its structure is damaged ({problem.splitlines()[-1]})")
+    _check_structure(database)
     sums = database.execute("SELECT crcs = (SELECT ifnull(sum(crc), 0) FROM rows) FROM total")
     if sums.fetchall() != [(True,)]:
         raise Damaged("the checksum of all rows is wrong")
+
+
+def _check_structure(database: Connection) -> None:
+    (problem,) = database.execute("PRAGMA integrity_check(1)").fetchone()
+    if problem != "ok":
+        raise Damaged(f"its structure is damaged ({problem.splitlines()[-1]})")
 
 
 def read_mark(database: Connection, cluster: bytes | None) -> Mark:
@@ -153,11 +162,26 @@ def read_page(database: Connection, cluster: bytes, floor: int, prefix: bytes, s
     return Page(progress.position, rows, None)
 
 
+def check_page(database: Connection, cluster: bytes, start: bytes) -> Page | None:
+    """Read a page, which verifies its checksums, and add those that are missing. None unless the replica is whole."""
+    page = read_page(database, cluster, 0, b"", start)
+    if page is None:
+        return None
+    query = "SELECT key, value FROM rows WHERE key >= ? AND key < ? AND crc = ?"
+    old = database.execute(query, (start, page.rest or _end(b""), NO_CRC))
+    if crcs := [(_row_crc(key, value), key) for key, value in old]:
+        mark = read_mark(database, cluster)
+        database.executemany("UPDATE rows SET crc = ? WHERE key = ?", crcs)
+        database.execute("UPDATE total SET crcs = crcs + ?", (sum(crc for crc, _ in crcs),))
+        write_mark(database, mark)
+    return page
+
+
 def store_page(database: Connection, mark: Mark, page: Page) -> Mark:
     """Store the page that begins at `mark.rest`. With the first one, the replica begins again."""
     assert mark.rest is not None and page.position >= mark.position
     if mark.rest == b"":
-        database.execute("DELETE FROM rows")
+        _delete_all_rows(database)
         mark = mark._replace(position=page.position)
     _write_rows(database, page.rows)
     return write_mark(database, mark._replace(whole_at=max(mark.whole_at, page.position), rest=page.rest))
@@ -167,10 +191,14 @@ def check_file(path: Path, cluster: bytes, floor: int) -> None:
     """Raise `OSError` unless the file is a current, undamaged replica. It blocks, as does `restore_file`."""
     try:
         with closing(_read_only(path)) as database:
-            mark = read_mark(database, None)
-            check(database)
-            for _ in _read_rows(database, b"", _end(b"")):
-                pass
+            if _is_first_format(database):
+                mark = Mark(*database.execute("SELECT * FROM mark").fetchone() or [b""])
+                _check_structure(database)
+            else:
+                mark = read_mark(database, None)
+                check(database)
+                for _ in _read_rows(database, b"", _end(b"")):
+                    pass
     except (sqlite3.Error, UnicodeDecodeError) as error:
         raise OSError(f"{path}: {error}") from error
     if mark.cluster != cluster:
@@ -185,6 +213,7 @@ def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyVa
         with closing(_read_only(source)) as old, closing(sqlite3.connect(target)) as new:
             old.backup(new)
             new.executescript(SCHEMA)
+            _prepare(new)
             with new:  # until this commits, the copy is of the old cluster, so no node uses it
                 if not apply(new, read_mark(new, None).cluster, floor, journal).progress().is_current(floor):
                     raise OSError(f"{source} has changed")
@@ -206,6 +235,14 @@ def _read_rows(database: Connection, start: bytes, end: bytes) -> Iterator[tuple
 def _write_rows(database: Connection, rows: Iterable[tuple[bytes, bytes]]) -> None:
     with_crcs = ((key, _row_crc(key, value), value) for key, value in rows)
     database.executemany("INSERT OR REPLACE INTO rows (key, crc, value) VALUES (?, ?, ?)", with_crcs)
+
+
+def _delete_all_rows(database: Connection) -> None:
+    """With the trigger, SQLite would delete them one by one, and write most of the file to its log."""
+    database.execute("UPDATE total SET crcs = 0")  # first, because it begins the transaction
+    database.execute("DROP TRIGGER row_removed")
+    database.execute("DELETE FROM rows")
+    database.execute(_ROW_REMOVED)
 
 
 def _row_crc(key: bytes, value: bytes) -> int:

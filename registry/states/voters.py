@@ -236,10 +236,10 @@ class VoterStates:
         return True
 
     async def _check_page(self, database: Database, cluster: bytes) -> bool:
-        """Read the next unchecked rows, which verifies their checksums. Returns whether there are more."""
+        """Check the next unchecked rows. Returns whether there are more."""
         if (start := self._unchecked) is None:
             return False
-        page = await database.run(lambda rows: replica.read_page(rows, cluster, 0, b"", start))
+        page = await database.run(lambda rows: replica.check_page(rows, cluster, start))
         if page is None:  # the replica is not whole yet
             return False
         self._unchecked = page.rest

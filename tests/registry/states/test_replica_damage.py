@@ -128,17 +128,66 @@ def test_a_schema_that_is_not_text_is_damage_too(left: dict[str, Files], tmp_pat
         replica.check_file(tmp_path / replica.FILE, CLUSTER, 1)
 
 
-def test_a_file_without_checksums_is_used_without_being_rewritten(tmp_path: Path) -> None:
+@pytest.fixture
+def old_file(tmp_path: Path) -> Path:
+    """A file of the first format, without checksums. It has yet to apply the last record."""
     with closing(sqlite3.connect(tmp_path / replica.FILE)) as database, database:
         database.execute("CREATE TABLE rows (key BLOB PRIMARY KEY, value BLOB NOT NULL)")
         database.execute("CREATE TABLE mark (cluster BLOB, position INTEGER, whole_at INTEGER, rest BLOB)")
         database.executemany("INSERT INTO rows VALUES (?, ?)", ROWS.items())
         database.execute("INSERT INTO mark VALUES (?, ?, ?, ?)", replica.Mark(CLUSTER, len(RECORDS) - 1))
+    return tmp_path / replica.FILE
+
+
+def test_a_file_without_checksums_is_used_without_being_rewritten(old_file: Path, tmp_path: Path) -> None:
     assert read(tmp_path, files_in(tmp_path)) == ROWS
-    with closing(sqlite3.connect(tmp_path / replica.FILE)) as database:
+    with closing(sqlite3.connect(old_file)) as database:
         checked = database.execute("SELECT key FROM rows WHERE crc").fetchall()
     assert checked == [(key,) for key in ROWS if key.startswith(OWNERS[-1])]  # written since
-    replica.check_file(tmp_path / replica.FILE, CLUSTER, len(RECORDS))
+    replica.check_file(old_file, CLUSTER, len(RECORDS))
+
+
+@pytest.mark.parametrize("statement", ["UPDATE rows SET value = x'00'", "DELETE FROM rows"])
+def test_old_rows_have_checksums_once_they_were_checked(
+    old_file: Path, statement: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replica, "PAGE_ROWS", 5)
+    start: bytes | None = b""
+    while start is not None:
+        assert read(tmp_path, files_in(tmp_path)) == ROWS  # the node may be restarted after any page
+        with closing(sqlite3.connect(old_file)) as database, database:
+            page = replica.check_page(database, CLUSTER, start)
+        assert page is not None
+        start = page.rest
+    assert read(tmp_path, files_in(tmp_path)) == ROWS
+    with closing(sqlite3.connect(old_file)) as database, database:
+        assert database.execute("SELECT key FROM rows WHERE NOT crc").fetchall() == []
+        database.execute(f"{statement} WHERE rowid = 1")
+    assert "move states.db* away" in read(tmp_path, files_in(tmp_path))
+
+
+def test_a_file_without_checksums_is_restored(old_file: Path, tmp_path: Path) -> None:
+    before, target = old_file.read_bytes(), tmp_path / "new" / replica.FILE
+    target.parent.mkdir()
+    with pytest.raises(OSError, match="older than the store"):
+        replica.check_file(old_file, CLUSTER, len(RECORDS))
+    replica.check_file(old_file, CLUSTER, 1)
+    replica.restore_file(old_file, target, 1, RECORDS, replica.Mark(CLUSTER, len(RECORDS)))
+    assert old_file.read_bytes() == before
+    assert read(target.parent, files_in(target.parent)) == ROWS
+
+
+def test_a_replica_begins_again_without_room_for_its_old_rows(tmp_path: Path) -> None:
+    path, mark = tmp_path / replica.FILE, replica.Mark(CLUSTER, rest=b"")
+    many = [(b"%05d" % number, bytes(200)) for number in range(10_000)]
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(replica.SCHEMA)
+        for rows in (many, list(ROWS.items())):
+            database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            with database:
+                replica.store_page(database, mark, replica.Page(1, rows, None))
+        assert path.with_name(f"{path.name}-wal").stat().st_size < path.stat().st_size / 10
+    assert read(tmp_path, files_in(tmp_path)) == ROWS
 
 
 def test_a_replica_needs_no_temporary_directory() -> None:

@@ -448,6 +448,30 @@ def test_real_voters_replace_their_damaged_and_deleted_files_one_after_the_other
     run(main())
 
 
+@pytest.mark.long
+def test_a_voter_gives_all_rows_of_an_old_file_checksums_before_it_is_ready(tmp_path: Path) -> None:
+    name, file = f"a@127.0.0.1:{free_port()}", tmp_path / replica.FILE
+
+    async def main() -> None:
+        async with voter(name, tmp_path) as node:
+            await node.ready()
+            await states_of(node).save(b"owner", b"", Fence(0, 1, 0), {})
+            await states_of(node).save(b"owner", b"", Fence(0, 1, 0), {b"a": b"1"})
+            await trimmed(node)
+        with closing(sqlite3.connect(file)) as database:
+            database.executescript(
+                "DROP TRIGGER row_added; DROP TRIGGER row_removed; DROP TABLE total;"
+                "ALTER TABLE rows DROP crc; ALTER TABLE mark DROP crc"
+            )
+        async with voter(name, tmp_path) as node:
+            await until(lambda: node.health().ready)
+            assert await states_of(node).load(b"owner", b"") == {b"a": b"1"}
+
+    run(main())
+    with closing(sqlite3.connect(file)) as database:
+        assert database.execute("SELECT crc != 0 FROM rows").fetchall() == [(True,)]
+
+
 @pytest.mark.slow
 def test_a_restored_cluster_has_the_states_of_a_current_file_or_none(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
