@@ -321,8 +321,8 @@ async def failing_disk(strike: Strike) -> None:
 
     async with _expecting_exits(strike), AsyncExitStack() as stack:
         for machine in strike.machines:
-            if pids := await asyncio.to_thread(machine.pids):
-                tracers.append(await SyscallFault.start(workspace, pids, how, machine.data_dir, delay_s))
+            if (group := machine.group) is not None and group.running:
+                tracers.append(await SyscallFault.start(workspace, group, how, machine.data_dir, delay_s))
                 stack.push_async_callback(tracers[-1].stop)
         await strike.last(look)
         await stack.aclose()

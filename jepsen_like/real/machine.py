@@ -82,6 +82,10 @@ class Machine:
         """The data directory, where the harness sees it."""
         return self.data_dir if self.small_disk is None else self.small_disk.path / self.data_dir.name
 
+    @property
+    def group(self) -> ProcessGroup | None:
+        return self._process
+
     def pids(self) -> list[int]:
         return [] if self._process is None else self._process.pids()
 

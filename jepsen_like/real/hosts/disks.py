@@ -156,14 +156,15 @@ class SyscallFault:
     While it is attached, every other system call of these processes is slower too. A process can have only one.
     """
 
-    def __init__(self, tracer: ProcessGroup, how: How, trace: Path, pid: int) -> None:
+    def __init__(self, tracer: ProcessGroup, how: How, trace: Path, group: ProcessGroup) -> None:
         self._tracer = tracer
+        self._group = group
         self._trace = trace
         # strace writes a call's name before the delay, and the mark of an injected error after the call.
         self._evidence = b"sync(" if how == "sync-slow" else b"(INJECTED)"
         self._count = 0
         self._read_bytes = 0
-        self._watcher = asyncio.create_task(self._end_with(pid))
+        self._watcher = asyncio.create_task(self._end_with(group.pid))
 
     @staticmethod
     def unavailable() -> str | None:
@@ -187,20 +188,20 @@ class SyscallFault:
 
     @classmethod
     async def start(
-        cls, workspace: Workspace, pids: Sequence[int], how: How, directory: Path, delay_s: float = 0.0
+        cls, workspace: Workspace, group: ProcessGroup, how: How, directory: Path, delay_s: float = 0.0
     ) -> Self:
-        """Attach to these processes, with their present and future threads. Raises `HarnessError`.
+        """Attach to the group's processes, with their present and future threads. Raises `HarnessError`.
 
         "sync-slow" and "sync-error" affect every fsync and fdatasync. "write-error" affects the files that are now
         under `directory`, as the processes name it; it does not affect files that are created later.
-        The fault ends when the first of the processes does.
+        The fault ends when the group's leader does.
         """
-        processes = []
+        pids, processes = await asyncio.to_thread(group.pids), []
         for pid in pids:
             with suppress(psutil.NoSuchProcess):
                 processes.append(psutil.Process(pid))
         if not processes:
-            raise HarnessError(f"Cannot inject {how}: the processes {list(pids)} have ended.")
+            raise HarnessError(f"Cannot inject {how}: process {group.pid} has ended.")
         log = workspace.path / f"strace-{secrets.token_hex(4)}.log"
         trace = log.with_suffix(".trace")
         argv = ["strace", "-o", str(trace), *_strace_options(how, delay_s)]
@@ -214,9 +215,9 @@ class SyscallFault:
             living = [process.pid for process in processes if is_alive(process)]
             return bool(living) and all(f"Process {pid} attached" in output for pid in living)
 
-        fault = cls(await ProcessGroup.start(workspace, argv, env={}, log=log), how, trace, processes[0].pid)
+        fault = cls(await ProcessGroup.start(workspace, argv, env={}, log=log), how, trace, group)
         try:
-            await _until_started(fault._tracer, log, attached, f"Cannot inject {how} into {list(pids)}")
+            await _until_started(fault._tracer, log, attached, f"Cannot inject {how} into {pids}")
         except BaseException:
             await fault.stop()
             raise
@@ -241,6 +242,8 @@ class SyscallFault:
         finally:
             self._watcher.cancel()
             await self._tracer.kill()
+            if self._group.paused:  # strace drops a SIGSTOP that arrives while it detaches
+                self._group.pause()
 
     async def _end_with(self, pid: int) -> None:
         """Kill strace when this process dies. Otherwise strace holds a dying thread until its delay is over."""

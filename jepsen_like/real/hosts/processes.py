@@ -78,6 +78,11 @@ class ProcessGroup:
         """Whether the leader has not exited. A paused group is running."""
         return self._leader.returncode is None
 
+    @property
+    def paused(self) -> bool:
+        """Whether `pause` was called, and `resume` has not been since."""
+        return self._paused
+
     def pids(self) -> list[int]:
         """Return the leader, then its descendants. This reads the system's whole table of processes."""
         if not self.running:

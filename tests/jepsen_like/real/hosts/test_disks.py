@@ -84,7 +84,7 @@ async def test_syncs_fail_on_old_and_new_threads_until_the_fault_stops(workspace
             f"pool.submit(os.fsync, {fd}).result()",
             on_a_thread(f"os.fdatasync({fd})"),
         ]
-        fault = await SyscallFault.start(workspace, process.group.pids(), "sync-error", workspace.path)
+        fault = await SyscallFault.start(workspace, process.group, "sync-error", workspace.path)
         for count, sync in enumerate(syncs):
             assert fault.count() == count
             assert await process.ask(sync) == "EIO"
@@ -105,7 +105,7 @@ async def test_only_writes_to_files_in_the_directory_fail(workspace: Workspace) 
             (workspace.path / "disk", ["EIO", "1", "1"]),
             (workspace.path, ["EIO", "EIO", "1"]),
         ]:
-            fault = await SyscallFault.start(workspace, [process.group.pid], "write-error", directory)
+            fault = await SyscallFault.start(workspace, process.group, "write-error", directory)
             assert [await process.ask(f"os.write({fd}, b'x')") for fd in fds] == expected
             await fault.stop()
             assert fault.count() == expected.count("EIO")
@@ -113,23 +113,25 @@ async def test_only_writes_to_files_in_the_directory_fail(workspace: Workspace) 
 
 
 @pytest.mark.usefixtures("strace")
-@pytest.mark.parametrize("meanwhile", ["nothing", "pause", "kill"])
+@pytest.mark.parametrize("meanwhile", ["nothing", "pause", "swallowed pause", "kill"])
 @on_uvloop
 async def test_a_long_delay_holds_up_neither_stop_nor_kill(workspace: Workspace, meanwhile: str) -> None:
     async with evaluator(workspace) as process:
         group, fd = process.group, await open_file(process, "data")
-        fault = await SyscallFault.start(workspace, [group.pid], "sync-slow", workspace.path, FOREVER_S)
+        fault = await SyscallFault.start(workspace, group, "sync-slow", workspace.path, FOREVER_S)
         answer = asyncio.create_task(process.ask(on_a_thread(f"os.fsync({fd})")))
         await until(fault.count)
         assert not answer.done()
-        if meanwhile == "pause":
+        if meanwhile.endswith("pause"):
             group.pause()
             await until(group.stopped)
+            if meanwhile == "swallowed pause":  # the effect of what strace does now and then
+                os.kill(group.pid, signal.SIGCONT)
         elif meanwhile == "kill":
             await asyncio.wait_for(group.kill(), 20)
             assert await group.wait() == -signal.SIGKILL
         await fault.stop()
-        if meanwhile == "pause":
+        if meanwhile.endswith("pause"):
             await until(group.stopped)
             group.resume()
         assert await answer == ("" if meanwhile == "kill" else "None")
@@ -141,7 +143,7 @@ async def test_a_long_delay_holds_up_neither_stop_nor_kill(workspace: Workspace,
 async def test_a_second_fault_on_one_process_is_refused(workspace: Workspace) -> None:
     async with evaluator(workspace) as process:
         await open_file(process, "data")
-        fault = await SyscallFault.start(workspace, [process.group.pid], "sync-error", workspace.path)
+        fault = await SyscallFault.start(workspace, process.group, "sync-error", workspace.path)
         with pytest.raises(HarnessError, match="Cannot inject sync-slow"):
-            await SyscallFault.start(workspace, [process.group.pid], "sync-slow", workspace.path, 1)
+            await SyscallFault.start(workspace, process.group, "sync-slow", workspace.path, 1)
         await fault.stop()
