@@ -7,6 +7,7 @@ and nothing ever waits for a real second.
 import asyncio
 import heapq
 import random
+import traceback
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -26,7 +27,12 @@ def run(main: Coroutine[Any, Any, T], *, allow_unhandled: bool = False) -> T:
             asyncio.get_running_loop().set_exception_handler(lambda loop, context: unhandled.append(context))
         return await main
 
-    result = asyncio.run(guarded())
+    try:
+        result = asyncio.run(guarded())
+    except Exception as error:
+        for context in unhandled[:3]:  # they are often why `main` has timed out
+            error.add_note("".join(["Unhandled: ", *traceback.format_exception(context.get("exception"))]))
+        raise
     if unhandled:
         first = unhandled[0]
         raise AssertionError(f"{len(unhandled)} unhandled: {first.get('message')}") from first.get(
