@@ -40,6 +40,8 @@ class Connection:
 
     async def ask(self, line: str) -> str:
         """Send a line, and return the line that answers it."""
+        if self.writer.is_closing():  # uvloop would raise `RuntimeError`
+            raise ConnectionResetError
         self.writer.write(f"{line}\n".encode())
         return (await self.reader.readuntil()).decode().rstrip()
 

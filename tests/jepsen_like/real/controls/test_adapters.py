@@ -9,9 +9,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+import uvloop
 
 from quorate.cli import main
 from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.real.controls.control import NoAnswer, connected
 from quorate.jepsen_like.real.controls.erlang import GlobalControl
 from quorate.jepsen_like.real.controls.etcd import EtcdControl
 from quorate.jepsen_like.real.controls.pysyncobj import PySyncObjControl
@@ -145,3 +147,14 @@ def test_a_missing_program_stops_the_run_in_one_line(
     printed = capsys.readouterr()
     (line,) = (printed.out + printed.err).splitlines()
     assert "is not installed" in line
+
+
+def test_a_connection_that_was_lost_between_two_requests_gives_no_answer() -> None:
+    async def ask(port: int) -> None:
+        async with connected(Recorder(port), "n1", 30) as connection:
+            connection.writer.transport.abort()
+            await connection.writer.wait_closed()
+            await connection.ask("whereis k")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(NoAnswer):
+        uvloop.run(ask(listener.getsockname()[1]))
