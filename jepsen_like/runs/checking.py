@@ -33,11 +33,12 @@ def check_run(workload: Workload, context: RunContext) -> Checked:
                 raise ConfigError(f"check must return (verdicts, windows), not {found!r:.80}")
 
     verdicts, windows = guarded(check)
-    verdicts += unjudged(workload, verdicts)
+    verdicts += unjudged(verdicts, goals=has_goals(workload))
     if context.surprises and all(one.checker != "errors" for one in verdicts):
         verdicts.append(no_surprises(context, len(context.history)))
-    empty = all(op.process == "nemesis" for op in context.history)
-    if doubts := ["no operation was tried"] if empty else unserved(context.history):
+    noted = context.acted and any(op.process != "nemesis" for op in context.history)
+    tried = noted or context.history.pairs()
+    if doubts := unserved(context.history) if tried else ["no operation was tried"]:
         verdicts.append(judge("clients", [], 1, "the run proves nothing", doubts=doubts))
     return verdicts, windows
 
@@ -57,11 +58,16 @@ def unfinished(why: str, *, failed: bool = False) -> Verdict:
     return judge("checkers", [why] if failed else [], 1, "a checker did not finish", doubts=[why])
 
 
-def unjudged(workload: Workload, verdicts: list[Verdict]) -> list[Verdict]:
-    """Return the verdict `unknown` if the workload has neither goals nor a verdict of its own."""
-    if any(one.checker != "errors" for one in verdicts) or declared(type(workload), *workload.exports):
+def has_goals(workload: Workload) -> bool:
+    return bool(declared(type(workload), *workload.exports))
+
+
+def unjudged(verdicts: list[Verdict], *, goals: bool) -> list[Verdict]:
+    """Return the verdict `unknown` if neither goals nor a verdict of the workload's own have judged the run."""
+    if goals or any(one.checker != "errors" for one in verdicts):
         return []
-    return [judge("checkers", [], 1, "nothing was checked", doubts=["the checkers returned no verdict"])]
+    doubt = "the checkers returned no verdict of their own (the name 'errors' is the harness's)"
+    return [judge("checkers", [], 1, "nothing was checked", doubts=[doubt])]
 
 
 def unserved(history: History) -> list[str]:

@@ -17,7 +17,7 @@ from quorate.jepsen_like.report.excerpts import shown_windows
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import CONTROLS, WORKLOADS, RunContext, find_workload
 
-from .checking import unjudged
+from .checking import has_goals, unjudged
 from .runner import SERVED_MIN
 
 _RANK = {"valid": 0, "unknown": 1, "invalid": 2}
@@ -76,7 +76,8 @@ def _check(record: RunRecord, name: str) -> tuple[list[Verdict], list[Window]]:
         doubt = f"{name} cannot be checked from a history alone: {type(error).__name__}: {error}"
         return [judge("workload", [], 0, "its checkers did not run again", doubts=[doubt])], []
     own = [verdict for verdict in verdicts if verdict.checker != "errors"]
-    return own + unjudged(workload, own), windows
+    goals = name == record.workload and has_goals(workload)  # only a run evaluates them
+    return own + unjudged(own, goals=goals), windows
 
 
 def _merged(old: RunRecord, redone: list[Verdict], windows: Sequence[Window]) -> RunRecord:

@@ -177,6 +177,7 @@ async def _client(context: RunContext, workload: Workload, number: int, ops: Seq
         context.homes[process] = node
         try:
             certain = await context.on(node, workload._perform, process, op.as_json())
+            context.acted = True
         except (NodeDied, NodeIsDown):
             certain = False
         if not certain:

@@ -39,6 +39,7 @@ class RunContext:
         self.started_s = 0.0
         self.homes: dict[Process, str] = {}  # the node of each client
         self.over = False  # clients begin no more operations
+        self.acted = False  # a client has carried out an operation
         self._history = History() if history is None else history
 
     # -- the cluster ---------------------------------------------------------------------------------------

@@ -4,13 +4,14 @@ import asyncio
 import json
 import signal
 import sys
+from collections.abc import Sequence
 from math import inf
 from pathlib import Path
 
 from rich.console import Console
 from rich.live import Live
 
-from quorate.cli.failures import INTERRUPTED
+from quorate.cli.failures import INTERRUPTED, CommandFailed
 from quorate.cli.output import print_json, save_file
 from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
@@ -34,15 +35,31 @@ SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as_json: bool) -> int:
     """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
     people = people_console(json=as_json, to_stderr=False)
-    files = [report / name for name in ("results.json", "index.html", "history.jsonl")] if report else []
+    if report is not None:
+        _put_aside(report, spec.names)
+        save_file(report / "results.json", "")  # so that a wrong path fails before the run
+    if junit_file is not None:
+        save_file(junit_file, "")
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
-        record, interrupted = asyncio.run(_run(spec, people, [*files, *filter(None, [junit_file])]))
+        record, interrupted = asyncio.run(_run(spec, people))
         _publish(record, people, report, junit_file, as_json=as_json)
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
     return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
+
+
+def _put_aside(report: Path, nodes: Sequence[str]) -> None:
+    """Move the last run's files to `previous`. They must not pass for this run's, and cannot be made again."""
+    for name in ("results.json", "index.html", "history.jsonl", *(f"{node}.log" for node in nodes)):
+        path = report / name
+        try:
+            if path.is_file() and path.stat().st_size:
+                (report / "previous").mkdir(exist_ok=True)
+                path.replace(report / "previous" / name)
+        except OSError as error:
+            raise CommandFailed(f"cannot move {path} to {report / 'previous'}: {error.strerror}") from error
 
 
 def _publish(
@@ -62,11 +79,9 @@ def _publish(
         print_json(document(summary))
 
 
-async def _run(spec: RealSpec, people: Console, files: list[Path]) -> tuple[RunRecord, bool]:
+async def _run(spec: RealSpec, people: Console) -> tuple[RunRecord, bool]:
     """Return the record, and whether a signal has ended the run."""
     run = RealRun(spec)
-    for path in files:
-        save_file(path, "")  # fails before the run, and leaves no verdict of an earlier one
     print_start(people, run)
     running = asyncio.create_task(run.run())
     interrupts = _Interrupts(run, running)

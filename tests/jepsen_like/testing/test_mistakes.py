@@ -219,6 +219,19 @@ class Observer(Good):
         return True
 
 
+class Noted(Good):
+    def check(self, context: RunContext) -> Any:
+        return [judge("mine", [], len(context.history), "fine")], []
+
+    async def begin(self, context: RunContext) -> None:
+        context.note("witness", "prepared")
+
+
+class OnlyGoals(Nothing):
+    async def begin(self, context: RunContext) -> None:
+        quorate.always(False, "this is not in a history")
+
+
 class NoneCheck(Nothing):
     def check(self, context: RunContext) -> Any:
         return None
@@ -318,9 +331,10 @@ def test_a_workload_that_goes_wrong_is_never_valid_and_keeps_its_history(
 def test_notes_are_enough_for_a_verdict_but_an_empty_history_is_not() -> None:
     assert sim("Observer") == VALID
     assert sim("Good", "--rate", "0.0001") == UNKNOWN
+    assert sim("Noted", "--rate", "0.0001") == UNKNOWN
 
 
-@pytest.mark.parametrize("workload", ["NoVerdicts", "EmptyList", "Fails"])
+@pytest.mark.parametrize("workload", ["NoVerdicts", "EmptyList", "Fails", "OnlyGoals"])
 def test_a_valid_history_is_unknown_to_a_workload_that_gives_no_verdict(
     workload: str, tmp_path: Path
 ) -> None:
@@ -329,10 +343,23 @@ def test_a_valid_history_is_unknown_to_a_workload_that_gives_no_verdict(
     assert main(["jepsen", "report", str(tmp_path / "history-1.jsonl"), *options]) == UNKNOWN
 
 
-def test_a_refused_run_keeps_the_last_report(tmp_path: Path) -> None:
-    (tmp_path / "history.jsonl").write_text("kept")
-    assert main(["jepsen", "run", "--faults", "parttion", "--report", str(tmp_path)]) == NO_VERDICT
-    assert (tmp_path / "history.jsonl").read_text() == "kept"
+@pytest.mark.parametrize("mistake", [("--faults", "parttion"), ("--junit", f"{__file__}/junit.xml")])
+def test_refused_runs_neither_show_nor_destroy_the_last_report(
+    mistake: tuple[str, str], tmp_path: Path
+) -> None:
+    names = "history.jsonl", "index.html", "results.json", "n1.log"
+    for name in (*names, "mine.log"):
+        (tmp_path / name).write_text("kept")
+    for _ in range(2):
+        assert main(["jepsen", "run", *mistake, "--report", str(tmp_path)]) == NO_VERDICT
+        kept = {path for path in tmp_path.rglob("*.*") if path.read_text() == "kept"}
+        assert kept == {tmp_path / "mine.log", *(tmp_path / "previous" / name for name in names)}
+
+
+def test_a_refused_run_leaves_no_pass_in_the_junit_file(tmp_path: Path) -> None:
+    (tmp_path / "junit.xml").write_text("passed")
+    assert main(["jepsen", "run", "--faults", "parttion", "--junit", f"{tmp_path}/junit.xml"]) == NO_VERDICT
+    assert (tmp_path / "junit.xml").read_text() == ""
 
 
 def test_a_wrong_draw_is_found_before_real_processes_start(capsys: pytest.CaptureFixture[str]) -> None:
