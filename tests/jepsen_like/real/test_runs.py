@@ -281,7 +281,7 @@ def test_interrupts_end_a_workload_that_blocks_the_harness(
     (tmp_path / "index.html").write_text("valid, from an earlier run")
     assert briefly(tmp_path) == 130
     assert children and not any(map(is_alive, children))
-    assert not (tmp_path / "index.html").read_text()
+    assert not (tmp_path / "index.html").exists() and (tmp_path / "previous/index.html").exists()
     gc.collect()  # an open socket would warn
 
 
