@@ -21,17 +21,13 @@ Change = tuple[list[str | int], Any]
 
 def changes(old: Any, new: Any, path: tuple[str | int, ...] = ()) -> Iterator[Change]:
     """The assignments that turn `old` into `new`: each is a path of keys and indexes, and the new value there."""
-    if old == new:
-        return
     if isinstance(old, dict) and isinstance(new, dict) and list(old) == list(new):
         for key, value in new.items():
-            if old[key] != value:
-                yield from changes(old[key], value, (*path, key))
+            yield from changes(old[key], value, (*path, key))
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for index, value in enumerate(new):
-            if old[index] != value:
-                yield from changes(old[index], value, (*path, index))
-    else:
+            yield from changes(old[index], value, (*path, index))
+    elif isinstance(new, dict) or old != new:  # `!=` would ignore the order of the keys
         yield list(path), new
 
 

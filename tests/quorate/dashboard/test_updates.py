@@ -5,7 +5,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorate.dashboard.query import Query
@@ -34,6 +34,7 @@ def changed(document: Any, assignments: Iterable[Any]) -> Any:
 
 @settings(max_examples=60)
 @given(VALUES, VALUES)
+@example([{"x": None, "y": None}], [{"y": None, "x": None}])
 def test_the_changes_turn_one_document_into_the_other_with_its_order_of_keys(old: Any, new: Any) -> None:
     assert json.dumps(changed(old, changes(old, new))) == json.dumps(new)
     assert list(changes(new, new)) == []
