@@ -71,6 +71,7 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
     return Counter(await asyncio.gather(*(sim.start("n1", add(number)) for number in range(count))))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Costly, Working, Entity])
 @pytest.mark.parametrize("event", ["close", "pause", "pause and close"])
 def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind: type[Costly]) -> None:

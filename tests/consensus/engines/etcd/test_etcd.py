@@ -582,6 +582,7 @@ def test_where_etcd_has_lost_changes_nodes_do_nothing_more_and_say_so(
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_sessions", [True, False])
 def test_a_restored_etcd_is_noticed_even_if_its_revision_has_passed_that_of_the_nodes(
     tmp_path: Path, has_sessions: bool
