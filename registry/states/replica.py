@@ -82,7 +82,7 @@ def _is_first_format(database: Connection) -> bool:
 
 
 def _add_checksums(database: Connection) -> None:
-    """Upgrade a file of the first format. Its rows follow page by page, because there may be no room to rewrite all at once."""
+    """Upgrade a file of the first format. `check_page` adds the rows' checksums later, which needs less disk space."""
     with database:
         database.execute("BEGIN")
         marks = database.execute("SELECT * FROM mark").fetchall()
