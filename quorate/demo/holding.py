@@ -6,17 +6,16 @@ no claim is reported as released too early.
 """
 
 import asyncio
-import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
-from quorate.consensus import NoQuorum, OutcomeUnknown
+from quorate.consensus import NoQuorum, OutcomeUnknown, Overloaded
 from quorate.core import Clock, ExitSignal, Pid, Process, sleep
 from quorate.node import Node
 from quorate.registry import Claim, NameTaken
 
 _AT_ONCE = 64  # concurrent registrations and look-ups
-_LOOK_S = 0.01  # between looks at the local copy of the names
+_RETRY_S = 0.02  # between two attempts to take a name
 
 
 class Witness:
@@ -72,11 +71,10 @@ class Holding:
         """Start and register a process for each name. Returns their fences. Raises the errors of `Registry.register`."""
         fences: dict[str, int] = {}
 
-        async def worker(todo: Iterator[str]) -> None:
-            for name in todo:
-                fences[name] = (await self._register(name, self._spawn(name))).fence
+        async def register_one(name: str) -> None:
+            fences[name] = (await self._register(name, self._spawn(name))).fence
 
-        await _workers(worker, names)
+        await _for_each(names, register_one)
         return fences
 
     async def take(self, names: list[str]) -> dict[str, Any]:
@@ -85,31 +83,34 @@ class Holding:
         For the first three names, this tries continuously. For the others, it waits until this node's copy of the store
         shows them as free. Returns the fences, and how many registrations were refused because the name was taken.
         """
-        taking = _Taking()
-        eager, patient = names[:3], names[3:]
-        async with asyncio.TaskGroup() as group:
-            for name in eager:
-                group.create_task(self._take(name, taking))
-            waiting = dict.fromkeys(patient)
-            while waiting:
-                free = [name for name in waiting if self._node.registry.peek(name).value is None]
-                for name in free[: 2 * _AT_ONCE]:
-                    del waiting[name]
-                    group.create_task(self._take(name, taking))
-                await sleep(self._clock, _LOOK_S)
-        return {"fences": taking.fences, "refused": taking.refused}
+        fences: dict[str, int] = {}
+        refused = 0
+
+        async def take_one(name: str) -> None:
+            nonlocal refused
+            while name not in names[:3] and self._node.registry.peek(name).value is not None:
+                await sleep(self._clock, _RETRY_S)
+            pid = self._spawn(name)
+            while name not in fences:
+                try:
+                    fences[name] = (await self._register(name, pid)).fence
+                except (NameTaken, NoQuorum, OutcomeUnknown, Overloaded) as error:
+                    refused += isinstance(error, NameTaken)
+                    await sleep(self._clock, _RETRY_S)
+
+        await _for_each(names, take_one)
+        return {"fences": fences, "refused": refused}
 
     async def lookup(self, names: list[str]) -> dict[str, list[Any]]:
         """Look up names linearizably. Returns a pid and a fence for each registered one."""
         found: dict[str, list[Any]] = {}
 
-        async def worker(todo: Iterator[str]) -> None:
-            for name in todo:
-                entry = await self._node.registry.lookup(name)
-                if entry is not None:
-                    found[name] = [str(entry.pid), entry.fence]
+        async def look_up_one(name: str) -> None:
+            entry = await self._node.registry.lookup(name)
+            if entry is not None:
+                found[name] = [str(entry.pid), entry.fence]
 
-        await _workers(worker, names)
+        await _for_each(names, look_up_one)
         return found
 
     async def probe(self, name: str, timeout_s: float) -> str:
@@ -131,29 +132,15 @@ class Holding:
         self._witness.held(claim)
         return claim
 
-    async def _take(self, name: str, taking: "_Taking") -> None:
-        pid = self._spawn(name)
-        while True:
-            try:
-                taking.fences[name] = (await self._register(name, pid)).fence
-                return
-            except NameTaken:
-                taking.refused += 1
-            except (NoQuorum, OutcomeUnknown):
-                taking.unanswered += 1
-            await sleep(self._clock, 2 * _LOOK_S)
 
+async def _for_each(names: Iterable[str], handle: Callable[[str], Awaitable[None]]) -> None:
+    """Call `handle` for each name, with at most `_AT_ONCE` concurrent calls."""
+    todo = iter(names)
 
-class _Taking:
-    def __init__(self) -> None:
-        self.fences: dict[str, int] = {}
-        self.refused = 0
-        self.unanswered = 0
+    async def work() -> None:
+        for name in todo:
+            await handle(name)
 
-
-async def _workers(worker: Callable[[Iterator[str]], Any], items: Iterable[str]) -> None:
-    """Run `_AT_ONCE` workers that share the items."""
-    shared = iter(items)
     async with asyncio.TaskGroup() as group:
-        for _ in itertools.repeat(None, _AT_ONCE):
-            group.create_task(worker(shared))
+        for _ in range(_AT_ONCE):
+            group.create_task(work())
