@@ -38,11 +38,15 @@ class Connection:
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
-    async def ask(self, line: str) -> str:
-        """Send a line, and return the line that answers it."""
+    def send(self, text: str) -> None:
+        """Send a text. Raises `ConnectionResetError` if the connection is closed."""
         if self.writer.is_closing():  # uvloop would raise `RuntimeError`
             raise ConnectionResetError
-        self.writer.write(f"{line}\n".encode())
+        self.writer.write(text.encode())
+
+    async def ask(self, line: str) -> str:
+        """Send a line, and return the line that answers it."""
+        self.send(f"{line}\n")
         return (await self.reader.readuntil()).decode().rstrip()
 
 

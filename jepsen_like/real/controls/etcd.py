@@ -87,9 +87,7 @@ async def _post(context: RunContext, node: str, path: str, request: object) -> A
     """Return etcd's reply. Every error raises `NoAnswer`: a write that has timed out in etcd may still be committed."""
     body = json.dumps(request)
     async with connected(context, node, TRY_S) as connection:
-        connection.writer.write(
-            f"POST /v3/{path} HTTP/1.0\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
-        )
+        connection.send(f"POST /v3/{path} HTTP/1.0\r\nContent-Length: {len(body)}\r\n\r\n{body}")
         head, _, text = (await connection.reader.read()).partition(b"\r\n\r\n")
     try:
         reply = json.loads(text)

@@ -158,3 +158,19 @@ def test_a_connection_that_was_lost_between_two_requests_gives_no_answer() -> No
 
     with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(NoAnswer):
         uvloop.run(ask(listener.getsockname()[1]))
+
+
+def test_a_connection_to_etcd_that_was_lost_before_the_request_gives_no_answer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    open_connection = asyncio.open_connection
+
+    async def open_and_lose(host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await open_connection(host, port)
+        writer.transport.abort()
+        await writer.wait_closed()
+        return reader, writer
+
+    monkeypatch.setattr(asyncio, "open_connection", open_and_lose)
+    with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(NoAnswer):
+        uvloop.run(EtcdControl().ask_led_term(Recorder(listener.getsockname()[1]), "n1"))
