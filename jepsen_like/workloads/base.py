@@ -127,11 +127,12 @@ class Workload(ABC):
         """Return the verdicts that need no complete history, for the live view of a real run."""
         return []
 
-    async def _perform(self, context: RunContext, node: str, process: int, op: dict[str, Any]) -> bool:
+    async def _perform(self, context: RunContext, node: str, process: int, op: dict[str, Any]) -> bool | None:
+        """Return whether the outcome of the operation is certain, or None if the operation was skipped."""
         try:
-            return await self.act(context, node, process, PlannedOp.from_json(op))
+            return bool(await self.act(context, node, process, PlannedOp.from_json(op)))
         except Skipped:
-            return True
+            return None
 
 
 def planned(
@@ -177,6 +178,8 @@ async def _client(context: RunContext, workload: Workload, number: int, ops: Seq
         context.homes[process] = node
         try:
             certain = await context.on(node, workload._perform, process, op.as_json())
+            if certain is None:
+                continue
             context.acted = True
         except (NodeDied, NodeIsDown):
             certain = False

@@ -5,6 +5,7 @@ import json
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 
@@ -16,7 +17,9 @@ from quorate.cli.output import print_json, save_file
 from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
 from quorate.core import RealClock, sleep
-from quorate.jepsen_like.kept import kept
+from quorate.core.runtime.real import read_file
+from quorate.jepsen_like.history import HistoryError
+from quorate.jepsen_like.kept import kept, parse_kept
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import RunRecord
@@ -52,14 +55,29 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
 
 def _put_aside(report: Path, nodes: Sequence[str]) -> None:
     """Move the last run's files to `previous`. They must not pass for this run's, and cannot be made again."""
-    for name in ("results.json", "index.html", "history.jsonl", *(f"{node}.log" for node in nodes)):
-        path = report / name
-        try:
-            if path.is_file() and path.stat().st_size:
-                (report / "previous").mkdir(exist_ok=True)
-                path.replace(report / "previous" / name)
-        except OSError as error:
-            raise CommandFailed(f"cannot move {path} to {report / 'previous'}: {error.strerror}") from error
+    previous = report / "previous"
+    try:
+        files = _files_of_run(report, nodes)
+        if any(path.stat().st_size for path in files):  # a refused run leaves only an empty file
+            previous.mkdir(exist_ok=True)
+            if report / "history.jsonl" in files:
+                for path in _files_of_run(previous, ()):
+                    path.unlink()
+            for path in files:
+                path.replace(previous / path.name)
+    except OSError as error:
+        raise CommandFailed(f"cannot move the last report to {previous}: {error.strerror}") from error
+
+
+def _files_of_run(folder: Path, nodes: Sequence[str]) -> list[Path]:
+    """Return the files of the report in a folder, with the logs of `nodes` and those that its history names."""
+    logged = set(nodes)
+    with suppress(OSError, UnicodeError, HistoryError):
+        if record := parse_kept(read_file(folder / "history.jsonl").decode()):
+            logged.update(record.logs)
+    paths = [path for path in folder.glob("*.log") if path.stem in logged]
+    paths += [folder / name for name in ("results.json", "index.html", "history.jsonl")]
+    return [path for path in paths if path.is_file()]
 
 
 def _publish(

@@ -21,7 +21,10 @@ from quorate.jepsen_like import (
     judge,
     sequential_model,
 )
+from quorate.jepsen_like.kept import kept as kept_text
+from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.workloads.base import Skipped
 from tests.jepsen_like.report.reading import read
 
 Run = Callable[..., None]
@@ -227,6 +230,11 @@ class Noted(Good):
         context.note("witness", "prepared")
 
 
+class Skips(Noted):
+    async def act(self, context: RunContext, node: str, process: int, op: Any) -> bool:
+        raise Skipped
+
+
 class OnlyGoals(Nothing):
     async def begin(self, context: RunContext) -> None:
         quorate.always(False, "this is not in a history")
@@ -332,6 +340,7 @@ def test_notes_are_enough_for_a_verdict_but_an_empty_history_is_not() -> None:
     assert sim("Observer") == VALID
     assert sim("Good", "--rate", "0.0001") == UNKNOWN
     assert sim("Noted", "--rate", "0.0001") == UNKNOWN
+    assert sim("Skips") == UNKNOWN
 
 
 @pytest.mark.parametrize("workload", ["NoVerdicts", "EmptyList", "Fails", "OnlyGoals"])
@@ -354,6 +363,17 @@ def test_refused_runs_neither_show_nor_destroy_the_last_report(
         assert main(["jepsen", "run", *mistake, "--report", str(tmp_path)]) == NO_VERDICT
         kept = {path for path in tmp_path.rglob("*.*") if path.read_text() == "kept"}
         assert kept == {tmp_path / "mine.log", *(tmp_path / "previous" / name for name in names)}
+
+
+def test_logs_of_runs_with_different_nodes_are_not_mixed(tmp_path: Path) -> None:
+    for nodes in ("a", "a.client"), ("b", "c"):
+        record = RunRecord("store", 1, nodes, 1.0, History(), (), logs=dict.fromkeys(nodes, ""))
+        (tmp_path / "history.jsonl").write_text(kept_text(record))
+        for name in (*nodes, "mine"):
+            (tmp_path / f"{name}.log").touch()
+        assert main(["jepsen", "run", "--faults", "parttion", "--report", str(tmp_path)]) == NO_VERDICT
+        assert {path.stem for path in tmp_path.glob("*.log")} == {"mine"}
+        assert {path.stem for path in tmp_path.glob("previous/*.log")} == set(nodes)
 
 
 def test_a_refused_run_leaves_no_pass_in_the_junit_file(tmp_path: Path) -> None:
