@@ -43,7 +43,8 @@ CREATE TRIGGER IF NOT EXISTS row_added AFTER INSERT ON rows BEGIN UPDATE total S
 {_ROW_REMOVED};
 COMMIT;
 """
-NO_CRC = 0  # of a row that is older than the checksums, until `check_page` reads it
+# Rows of the first format have this until `check_page` reads them. It must not be 0 or -1, which an erased sector would yield.
+NO_CRC = -0x5A3C96E1
 PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
 
 
@@ -73,6 +74,7 @@ def open_file(path: str | Path) -> SqliteFile:
 
 def _prepare(database: Connection) -> None:
     if _is_first_format(database):
+        _check_types(database)
         _add_checksums(database)
     check(database)
 
@@ -88,6 +90,7 @@ def _add_checksums(database: Connection) -> None:
         marks = database.execute("SELECT * FROM mark").fetchall()
         for table in ("rows", "mark"):
             database.execute(f"ALTER TABLE {table} ADD crc INTEGER NOT NULL DEFAULT {NO_CRC}")
+        database.execute("UPDATE total SET crcs = ? * (SELECT count(*) FROM rows)", (NO_CRC,))
         for mark in marks:
             write_mark(database, Mark(*mark))
 
@@ -104,6 +107,16 @@ def _check_structure(database: Connection) -> None:
     (problem,) = database.execute("PRAGMA integrity_check(1)").fetchone()
     if problem != "ok":
         raise Damaged(f"its structure is damaged ({problem.splitlines()[-1]})")
+
+
+def _check_types(database: Connection) -> None:
+    """Raise `Damaged` if a field has the wrong type. In a file with checksums, those reveal it."""
+    query = """
+        SELECT 1 FROM mark WHERE typeof(position) != 'integer' OR typeof(whole_at) != 'integer'
+        UNION ALL SELECT 1 FROM rows WHERE typeof(key) != 'blob' OR typeof(value) != 'blob' LIMIT 1
+    """
+    if database.execute(query).fetchall():
+        raise Damaged("a field has the wrong type")
 
 
 def read_mark(database: Connection, cluster: bytes | None) -> Mark:
@@ -172,7 +185,7 @@ def check_page(database: Connection, cluster: bytes, start: bytes) -> Page | Non
     if crcs := [(_row_crc(key, value), key) for key, value in old]:
         mark = read_mark(database, cluster)
         database.executemany("UPDATE rows SET crc = ? WHERE key = ?", crcs)
-        database.execute("UPDATE total SET crcs = crcs + ?", (sum(crc for crc, _ in crcs),))
+        database.execute("UPDATE total SET crcs = crcs + ?", (sum(crc - NO_CRC for crc, _ in crcs),))
         write_mark(database, mark)
     return page
 
@@ -194,6 +207,7 @@ def check_file(path: Path, cluster: bytes, floor: int) -> None:
             if _is_first_format(database):
                 mark = Mark(*database.execute("SELECT * FROM mark").fetchone() or [b""])
                 _check_structure(database)
+                _check_types(database)
             else:
                 mark = read_mark(database, None)
                 check(database)

@@ -10,6 +10,7 @@ import pytest
 
 from quorate.consensus import KeyValue
 from quorate.registry.states import journal, replica
+from quorate.registry.states.sqlite import Damaged
 from tests.support import run
 
 CLUSTER = b"cluster"
@@ -142,7 +143,7 @@ def old_file(tmp_path: Path) -> Path:
 def test_a_file_without_checksums_is_used_without_being_rewritten(old_file: Path, tmp_path: Path) -> None:
     assert read(tmp_path, files_in(tmp_path)) == ROWS
     with closing(sqlite3.connect(old_file)) as database:
-        checked = database.execute("SELECT key FROM rows WHERE crc").fetchall()
+        checked = database.execute("SELECT key FROM rows WHERE crc != ?", (replica.NO_CRC,)).fetchall()
     assert checked == [(key,) for key in ROWS if key.startswith(OWNERS[-1])]  # written since
     replica.check_file(old_file, CLUSTER, len(RECORDS))
 
@@ -161,9 +162,35 @@ def test_old_rows_have_checksums_once_they_were_checked(
         start = page.rest
     assert read(tmp_path, files_in(tmp_path)) == ROWS
     with closing(sqlite3.connect(old_file)) as database, database:
-        assert database.execute("SELECT key FROM rows WHERE NOT crc").fetchall() == []
+        assert database.execute("SELECT key FROM rows WHERE crc = ?", (replica.NO_CRC,)).fetchall() == []
         database.execute(f"{statement} WHERE rowid = 1")
     assert "move states.db* away" in read(tmp_path, files_in(tmp_path))
+
+
+@pytest.mark.parametrize("filler", [b"\x00", b"\xff"])
+def test_a_row_whose_checksum_was_erased_does_not_pass_for_an_old_one(
+    old_file: Path, filler: bytes, tmp_path: Path
+) -> None:
+    """In an upgraded file, the checksum follows the value, so one bad sector can erase both."""
+    with closing(sqlite3.connect(old_file)) as database, database:
+        database.execute("INSERT INTO rows VALUES (?, ?)", (b"large", b"x" * 9000 + b"THE END"))
+    read(tmp_path, files_in(tmp_path))
+    with closing(sqlite3.connect(old_file)) as database, database:
+        replica.check_page(database, CLUSTER, b"")
+    data = bytearray(old_file.read_bytes())
+    while (at := data.find(b"THE END")) >= 0:
+        data[at : at + 16] = filler * 16
+    old_file.write_bytes(data)
+    with closing(sqlite3.connect(old_file)) as database, pytest.raises(Damaged, match="checksum of a row"):
+        replica.read_page(database, CLUSTER, 0, b"large", b"")
+
+
+@pytest.mark.parametrize("statement", ["UPDATE rows SET value = 'text'", "UPDATE mark SET position = 'text'"])
+def test_an_old_backup_with_a_wrong_type_is_refused(old_file: Path, statement: str) -> None:
+    with closing(sqlite3.connect(old_file)) as database, database:
+        database.execute(statement)
+    with pytest.raises(OSError, match="wrong type"):
+        replica.check_file(old_file, CLUSTER, 1)
 
 
 def test_a_file_without_checksums_is_restored(old_file: Path, tmp_path: Path) -> None:

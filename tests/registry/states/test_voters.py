@@ -469,7 +469,7 @@ def test_a_voter_gives_all_rows_of_an_old_file_checksums_before_it_is_ready(tmp_
 
     run(main())
     with closing(sqlite3.connect(file)) as database:
-        assert database.execute("SELECT crc != 0 FROM rows").fetchall() == [(True,)]
+        assert database.execute("SELECT crc != ? FROM rows", (replica.NO_CRC,)).fetchall() == [(True,)]
 
 
 @pytest.mark.slow
