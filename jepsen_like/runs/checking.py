@@ -9,7 +9,7 @@ from typing import Any
 
 from quorate.core import ConfigError
 from quorate.jepsen_like.goals import declared
-from quorate.jepsen_like.history import History
+from quorate.jepsen_like.history import History, Pair
 from quorate.jepsen_like.nemesis import StillDown
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Hang, SimulationError
@@ -37,7 +37,7 @@ def check_run(workload: Workload, context: RunContext) -> Checked:
     if context.surprises and all(one.checker != "errors" for one in verdicts):
         verdicts.append(no_surprises(context, len(context.history)))
     noted = context.acted and any(op.process != "nemesis" for op in context.history)
-    tried = noted or context.history.pairs()
+    tried = noted or _operations(context.history)
     if doubts := unserved(context.history) if tried else ["no operation was tried"]:
         verdicts.append(judge("clients", [], 1, "the run proves nothing", doubts=doubts))
     return verdicts, windows
@@ -72,10 +72,15 @@ def unjudged(verdicts: list[Verdict], *, goals: bool) -> list[Verdict]:
 
 def unserved(history: History) -> list[str]:
     """Return a sentence if there were operations, and none of them succeeded."""
-    pairs = history.pairs()
+    pairs = _operations(history)
     if not pairs or any(pair.outcome == "ok" for pair in pairs):
         return []
     return [f"no operation succeeded, of {len(pairs):,} that were tried"]
+
+
+def _operations(history: History) -> list[Pair]:
+    """Return the operations without the final probes, which show only that the cluster has recovered."""
+    return [pair for pair in history.pairs() if not str(pair.invoked.process).startswith("probe/")]
 
 
 def told(error: BaseException) -> str:

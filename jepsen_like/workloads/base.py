@@ -55,7 +55,7 @@ class PlannedOp:
 
 
 class Skipped(Exception):
-    """The operation has nothing to act on, so it is not invoked."""
+    """The operation has nothing to act on. Raise this from `Workload.act`, before the operation is invoked."""
 
 
 class Workload(ABC):
@@ -244,4 +244,6 @@ def check_views(history: History) -> Verdict:
 
 def no_surprises(context: RunContext, checked: int) -> Verdict:
     """Valid if no operation raised an undocumented error."""
-    return judge("errors", context.surprises, checked, f"{checked:,} operations, no undocumented error")
+    return judge(
+        "errors", context.surprises, checked, f"no undocumented error in {checked:,} history entries"
+    )

@@ -310,7 +310,9 @@ def run(
 
     from .imports import load_all
     from .run.command import run_real
+    from .run.last_report import clear_output
 
+    clear_output(report, junit)
     load_all("--workload", [workload] if ":" in workload else [])
     spec = RealSpec(
         workload,

@@ -78,7 +78,7 @@ class Holding:
         return fences
 
     async def take(self, names: list[str]) -> dict[str, Any]:
-        """Register names of other nodes as soon as they are free.
+        """Register names of other nodes when they are free, `_AT_ONCE` at a time.
 
         For the first three names, this tries continuously. For the others, it waits until this node's copy of the store
         shows them as free. Returns the fences, and how many registrations were refused because the name was taken.

@@ -4,22 +4,18 @@ import asyncio
 import json
 import signal
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
 from math import inf
 from pathlib import Path
 
 from rich.console import Console
 from rich.live import Live
 
-from quorate.cli.failures import INTERRUPTED, CommandFailed
+from quorate.cli.failures import INTERRUPTED
 from quorate.cli.output import print_json, save_file
 from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
 from quorate.core import RealClock, sleep
-from quorate.core.runtime.real import read_file
-from quorate.jepsen_like.history import HistoryError
-from quorate.jepsen_like.kept import kept, parse_kept
+from quorate.jepsen_like.kept import kept
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.record import RunRecord
@@ -38,11 +34,6 @@ SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as_json: bool) -> int:
     """Run, print and save, and return the exit code. Raises `QuorateError` if the run cannot begin."""
     people = people_console(json=as_json, to_stderr=False)
-    if report is not None:
-        _put_aside(report, spec.names)
-        save_file(report / "results.json", "")  # so that a wrong path fails before the run
-    if junit_file is not None:
-        save_file(junit_file, "")
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
         record, interrupted = asyncio.run(_run(spec, people))
@@ -51,33 +42,6 @@ def run_real(spec: RealSpec, report: Path | None, junit_file: Path | None, *, as
         for number, handler in handlers.items():
             signal.signal(number, handler)
     return INTERRUPTED if interrupted else VERDICT_CODES[record.outcome]
-
-
-def _put_aside(report: Path, nodes: Sequence[str]) -> None:
-    """Move the last run's files to `previous`. They must not pass for this run's, and cannot be made again."""
-    previous = report / "previous"
-    try:
-        files = _files_of_run(report, nodes)
-        if any(path.stat().st_size for path in files):  # a refused run leaves only an empty file
-            previous.mkdir(exist_ok=True)
-            if report / "history.jsonl" in files:
-                for path in _files_of_run(previous, ()):
-                    path.unlink()
-            for path in files:
-                path.replace(previous / path.name)
-    except OSError as error:
-        raise CommandFailed(f"cannot move the last report to {previous}: {error.strerror}") from error
-
-
-def _files_of_run(folder: Path, nodes: Sequence[str]) -> list[Path]:
-    """Return the files of the report in a folder, with the logs of `nodes` and those that its history names."""
-    logged = set(nodes)
-    with suppress(OSError, UnicodeError, HistoryError):
-        if record := parse_kept(read_file(folder / "history.jsonl").decode()):
-            logged.update(record.logs)
-    paths = [path for path in folder.glob("*.log") if path.stem in logged]
-    paths += [folder / name for name in ("results.json", "index.html", "history.jsonl")]
-    return [path for path in paths if path.is_file()]
 
 
 def _publish(

@@ -24,7 +24,7 @@ from quorate.jepsen_like import (
 from quorate.jepsen_like.kept import kept as kept_text
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.simulation import Stream
-from quorate.jepsen_like.workloads.base import Skipped
+from quorate.jepsen_like.workloads.base import Skipped, probe
 from tests.jepsen_like.report.reading import read
 
 Run = Callable[..., None]
@@ -235,6 +235,11 @@ class Skips(Noted):
         raise Skipped
 
 
+class OnlyProbes(Skips):
+    async def settle(self, context: RunContext) -> None:
+        await probe(context, "n1", "k", 5.0, lambda: context.sleep(0.1))
+
+
 class OnlyGoals(Nothing):
     async def begin(self, context: RunContext) -> None:
         quorate.always(False, "this is not in a history")
@@ -341,6 +346,7 @@ def test_notes_are_enough_for_a_verdict_but_an_empty_history_is_not() -> None:
     assert sim("Good", "--rate", "0.0001") == UNKNOWN
     assert sim("Noted", "--rate", "0.0001") == UNKNOWN
     assert sim("Skips") == UNKNOWN
+    assert sim("OnlyProbes") == UNKNOWN
 
 
 @pytest.mark.parametrize("workload", ["NoVerdicts", "EmptyList", "Fails", "OnlyGoals"])
@@ -352,7 +358,10 @@ def test_a_valid_history_is_unknown_to_a_workload_that_gives_no_verdict(
     assert main(["jepsen", "report", str(tmp_path / "history-1.jsonl"), *options]) == UNKNOWN
 
 
-@pytest.mark.parametrize("mistake", [("--faults", "parttion"), ("--junit", f"{__file__}/junit.xml")])
+MISTAKES = [("--faults", "parttion"), ("--workload", "regstry"), ("--workload", "missing:Workload")]
+
+
+@pytest.mark.parametrize("mistake", [*MISTAKES, ("--junit", f"{__file__}/junit.xml")])
 def test_refused_runs_neither_show_nor_destroy_the_last_report(
     mistake: tuple[str, str], tmp_path: Path
 ) -> None:
@@ -376,9 +385,19 @@ def test_logs_of_runs_with_different_nodes_are_not_mixed(tmp_path: Path) -> None
         assert {path.stem for path in tmp_path.glob("previous/*.log")} == set(nodes)
 
 
-def test_a_refused_run_leaves_no_pass_in_the_junit_file(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_a_refused_run_leaves_no_pass_in_the_junit_file(mistake: tuple[str, str], tmp_path: Path) -> None:
     (tmp_path / "junit.xml").write_text("passed")
-    assert main(["jepsen", "run", "--faults", "parttion", "--junit", f"{tmp_path}/junit.xml"]) == NO_VERDICT
+    assert main(["jepsen", "run", *mistake, "--junit", f"{tmp_path}/junit.xml"]) == NO_VERDICT
+    assert (tmp_path / "junit.xml").read_text() == ""
+
+
+def test_a_report_that_cannot_be_moved_leaves_no_pass_in_the_junit_file(tmp_path: Path) -> None:
+    for name in ("junit.xml", "index.html", "previous"):
+        (tmp_path / name).write_text("passed")
+    assert (
+        main(["jepsen", "run", "--report", str(tmp_path), "--junit", f"{tmp_path}/junit.xml"]) == NO_VERDICT
+    )
     assert (tmp_path / "junit.xml").read_text() == ""
 
 
