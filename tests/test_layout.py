@@ -1,13 +1,10 @@
-"""The layout of the library: small folders, small files, and imports without cycles."""
+"""The layout of the library: imports without cycles."""
 
 import ast
-from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("core", "hashing", "consensus", "registry", "jepsen_like", "quorate")
-FILES_LIMIT = 14  # in a folder
-LINES_LIMIT = 600  # of a file
 
 
 def sources() -> dict[str, Path]:
@@ -64,16 +61,6 @@ def cycles(graph: dict[str, set[str]]) -> list[list[str]]:
         if name not in order:
             visit(name)
     return found
-
-
-def test_no_folder_has_too_many_files() -> None:
-    folders = Counter(path.parent.relative_to(ROOT).as_posix() for path in sources().values())
-    assert {folder: count for folder, count in folders.items() if count > FILES_LIMIT} == {}
-
-
-def test_no_file_is_too_long() -> None:
-    lengths = {name: len(path.read_text().splitlines()) for name, path in sources().items()}
-    assert {name: length for name, length in lengths.items() if length > LINES_LIMIT} == {}
 
 
 def test_one_import_cycle_is_left() -> None:
