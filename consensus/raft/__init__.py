@@ -45,7 +45,7 @@ Deviations from the paper and the dissertation
 * Stickiness to a leader (dissertation 4.2.3) applies to pre-votes and votes. It ends early for a replica whose
   connection to the leader broke (`unreachable`). Such replicas campaign in turns, in the order of their ids.
 * CheckQuorum (dissertation 6.2) is continuous: a leader steps down as soon as the last replies of a quorum are an
-  election timeout old.
+  election timeout old. For its first replies, a new leader also waits as long as its votes took.
 * A leader also steps down if the replies of a quorum keep taking too long on their way back, which the followers' clocks
   in the replies show. Otherwise, a node that reads slowly would lead without committing in time. If it has
   lagged before within `LAG_MEMORY` election timeouts, it stays: the cause may be a load that any leader would have.
@@ -53,6 +53,7 @@ Deviations from the paper and the dissertation
   Otherwise, one message with the highest possible term would prevent all further elections. A snapshot is dropped beyond
   `INDEX_LEAD_LIMIT`.
 * After several terms without a leader, the election timeout grows up to fourfold, so that votes on slow disks arrive in time.
+  It also grows when pre-votes arrive too late, as on a slow network.
 * A leader steps down if its own disk completes nothing for `DISK_PATIENCE` election timeouts. It could commit with
   the disks of the others, but it applies only what is durable here. A replica whose term is not durable does not
   campaign.

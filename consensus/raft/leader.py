@@ -75,14 +75,21 @@ class Transfer:
 
 
 class Leader:
-    """One leadership. Its rounds are numbered from `round_` on."""
+    """One leadership. Its rounds are numbered from `round_` on. `round_trip_s` is how long its votes took to arrive."""
 
     def __init__(
-        self, config: RaftConfig, journal: Journal, patience: Patience, round_: int, now: float
+        self,
+        config: RaftConfig,
+        journal: Journal,
+        patience: Patience,
+        round_: int,
+        now: float,
+        round_trip_s: float = 0.0,
     ) -> None:
         self._config = config
         self._journal = journal
         self._patience = patience
+        self._replies_due_at = now + round_trip_s  # silence before it says nothing about the peers
         self.round = round_
         peers = sorted(journal.membership.current.members - {config.id})
         next_index = journal.log.last_index + 1
@@ -232,7 +239,8 @@ class Leader:
 
     def _step_down_at(self, now: float) -> float:
         """Until when a quorum must be in contact again."""
-        return self.quorum_contact(now) + self._config.election_s + self._patience.extra_s
+        silent_since = max(self.quorum_contact(now), self._replies_due_at)
+        return silent_since + self._config.election_s + self._patience.extra_s
 
     def lags(self, now: float) -> bool:
         """Whether the replies of a quorum keep taking too long to reach this replica.

@@ -47,7 +47,9 @@ class Raft(Core):
         self._leader: Leader | None = None
         self._lagged = LagMemory(config.election_s)
         self._votes: dict[NodeId, bool] = {}
-        self._leaderless = 0  # terms since it has last heard from a leader, or has been one
+        self._campaigned_at = now
+        # Terms since it has last heard from a leader, or has been one. A pre-vote that came too late counts as one.
+        self._leaderless = 0
         alone = self.configuration.electorate == {config.id}
         self._timeout_s = self._draw_timeout()
         self._election_at = now if alone else now + self._timeout_s
@@ -219,6 +221,8 @@ class Raft(Core):
     def _handle_vote_reply(self, sender: NodeId, message: VoteReply, now: float) -> None:
         if message.term > self.term and not (message.pre and message.granted):
             self._become_follower(message.term, now)
+        if message.pre and message.granted and self._is_late(message):
+            self._leaderless += 1
         asked = Role.PRE_CANDIDATE if message.pre else Role.CANDIDATE
         if self._role is not asked or message.round != self._round:
             return
@@ -237,10 +241,14 @@ class Raft(Core):
             else:
                 self._become_leader(now)
 
+    def _is_late(self, message: VoteReply) -> bool:
+        """Whether it replies to a recent round of pre-votes, which this replica has given up too early."""
+        return self._role is Role.PRE_CANDIDATE and 0 < self._round - message.round <= BACKOFF[-1]
+
     def _campaign(self, now: float, term: int, pre: bool, transfer: bool) -> None:
         """Request all votes, including its own, which counts like any other: once, and when it is durable."""
         self._round += 1
-        self._votes = {}
+        self._votes, self._campaigned_at = {}, now
         log = self._journal.log
         request = VoteRequest(term, self._round, log.last_index, log.last_term, pre, transfer)
         send = self._journal.send if pre else self._journal.send_when_durable
@@ -287,7 +295,8 @@ class Raft(Core):
         assert self._role is Role.CANDIDATE and self.vote == self.id
         self._role, self._leaderless = Role.LEADER, 0
         self._follower.leader = self.id
-        self._leader = Leader(self._config, self._journal, self._patience, self._round, now)
+        round_trip_s = min(now - self._campaigned_at, BACKOFF[-1] * self._config.election_s)
+        self._leader = Leader(self._config, self._journal, self._patience, self._round, now, round_trip_s)
 
     def _enter_term(self, term: int, vote: NodeId | None) -> None:
         self._journal.enter_term(term, vote)
