@@ -2,7 +2,7 @@
 
 QuorateError
 ├── ConfigError             an argument, a file or a setting is wrong: correct it and start again
-│   ├── CookieError         the cookie is missing, unsafe or too short
+│   ├── CookieError         the cookie is missing, unsafe or unreadable
 │   └── DataDirError        the data directory cannot be used by this node
 ├── EncodeError             a value cannot be sent or stored; names the offending part
 ├── TooLarge                a value or frame is over its limit: make it smaller
@@ -77,7 +77,7 @@ class ConfigError(QuorateError):
 
 
 class CookieError(ConfigError):
-    """The cookie is missing, unsafe or too short."""
+    """The cookie is missing, unsafe or unreadable."""
 
 
 class DataDirError(ConfigError):

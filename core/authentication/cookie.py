@@ -7,14 +7,20 @@ These sources are tried in order:
 3. the file `.quorate.cookie` in the home directory, which is created with a random cookie and mode 0600 on first use.
 
 A cookie file is refused if other users can read it, or if it belongs to anyone but this user or root. A file of root may
-be readable by its group, as Kubernetes mounts secrets that way. White space around the cookie is ignored.
+be readable by its group, as Kubernetes mounts secrets that way.
 
-While the cookie is rotated there are two, each on a line of its own, in any order. Two nodes link if they share one.
+A file, a variable and an argument are read in the same way, since one is often filled from another. White space, a byte
+order mark and lines that begin with `#` are ignored. A text of a single line is always the cookie, whatever it begins with.
+
+While the cookie is rotated there are two, in any order: two lines of at least `MIN_BYTES` each, two variables, or a list.
+Two nodes link if they share one. Any other text of several lines is one cookie, so that a short line never lets anybody in.
 Nothing is signed with a cookie itself, only with the key that scrypt derives from it.
 """
 
 import hashlib
+import logging
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -29,6 +35,9 @@ from quorate.core.runtime.real import (
     has_trusted_owner,
     read_file,
 )
+from quorate.core.values.address import is_loopback
+
+log = logging.getLogger("quorate.links")
 
 COOKIE_VARIABLE = "QUORATE_COOKIE"
 SECOND_VARIABLE = "QUORATE_SECOND_COOKIE"
@@ -36,6 +45,8 @@ COOKIE_FILE = ".quorate.cookie"
 MIN_BYTES = 16  # a shorter cookie can be guessed from a recorded handshake
 _RANDOM_BYTES = 32
 _LIMIT_BYTES = 4096
+_FILE_LIMIT_BYTES = 64 * 1024  # with comments
+_ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
 _OTHERS = 0o077  # the permissions of the group and of other users
 _GROUP_READS = 0o040
 # 4 MiB and about 10 ms, once per process. More would stall the event loop, and slow every command. Part of the protocol.
@@ -47,9 +58,16 @@ _SALT = (
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The keys from one cookie, or from two."""
+    """The keys from one cookie, or from two. `guessable`: a cookie is shorter than `MIN_BYTES`."""
 
     each: tuple[bytes, ...] = field(repr=False)
+    guessable: bool = field(default=False, repr=False)
+
+
+class _Cookies(bytes):
+    """One or two cookies, one per line. They have been read already, so none of them is taken for a comment."""
+
+    each: tuple[bytes, ...]
 
 
 Cookie = str | bytes | Sequence[str | bytes] | Keys
@@ -60,11 +78,25 @@ def keys_of(cookie: Cookie) -> Keys:
     if isinstance(cookie, Keys):
         return cookie
     given = cookie if isinstance(cookie, list | tuple) else [cookie]
-    parts = [part.encode("utf-8", "surrogateescape") if isinstance(part, str) else part for part in given]
-    lines = [part for part in parts if isinstance(part, bytes)]
-    if len(lines) < len(parts):
+    if not all(isinstance(part, str | bytes) for part in given):
         raise CookieError("the cookie must be a str or bytes, the same on all nodes, or a list of two")
-    return Keys(tuple(map(_derive, _checked(b"\n".join(lines), "the cookie").splitlines())))
+    cookies = _parse(given, "the cookie").each
+    shortest = min(len(one.removeprefix(BOM_UTF8)) for one in cookies)
+    if shortest < MIN_BYTES:
+        log.warning("the cookie has only %d bytes, so it could be guessed: use %s", shortest, _ADVICE)
+    return Keys(tuple(map(_derive, cookies)), guessable=shortest < MIN_BYTES)
+
+
+def report_exposure(keys: Keys, node: str, host: str) -> None:
+    """Log an error if a node with a guessable cookie listens on a `host` that other machines can reach."""
+    if keys.guessable and not is_loopback(host):
+        log.error(
+            "%s listens on %s with a short cookie. Anyone who guesses it has full access to the cluster: give all nodes "
+            "a cookie of %s",
+            node,
+            host,
+            _ADVICE,
+        )
 
 
 @lru_cache(maxsize=16)  # a simulation starts thousands of nodes with one cookie
@@ -81,14 +113,14 @@ def resolve_cookie(
 ) -> bytes:
     """Return the cookie from the first source that has one. `home` defaults to `HOME` in `env`.
 
-    Raises `CookieError` if the file is missing, unsafe or cannot be created, or the cookie is too short.
+    Raises `CookieError` if the file is missing, unsafe or cannot be created, or there is no cookie in it.
     """
     if cookie_file is not None:
         return read_cookie(Path(cookie_file))
     if COOKIE_VARIABLE in env:
         second = env.get(SECOND_VARIABLE, "")
-        return _checked(
-            f"{env[COOKIE_VARIABLE]}\n{second}".encode("utf-8", "surrogateescape"),
+        return _parse(
+            [env[COOKIE_VARIABLE], second],
             f"the environment variable {COOKIE_VARIABLE}" + (f" or {SECOND_VARIABLE}" if second else ""),
         )
     directory = home if home is not None else env.get("HOME") or env.get("USERPROFILE")
@@ -119,7 +151,7 @@ def _make(path: Path, entropy: Entropy) -> None:
 
 
 def read_cookie(path: Path) -> bytes:
-    """Return the cookie in a file. Raises `CookieError` if the file is missing, unsafe, too short or too long."""
+    """Return the cookie in a file. Raises `CookieError` if the file is missing, unsafe, empty or too long."""
     try:
         mode = file_mode(path)
         refused = _OTHERS & ~_GROUP_READS if belongs_to_root(path) else _OTHERS
@@ -131,33 +163,100 @@ def read_cookie(path: Path) -> bytes:
             raise CookieError(
                 f"the cookie file {path} belongs to another user: run `chown` on it, or use a file of your own"
             )
-        data = read_file(path)
+        data = read_file(path, _FILE_LIMIT_BYTES + 1)
     except FileNotFoundError as error:
         raise CookieError(
             f"the cookie file {path} does not exist: copy the cluster's cookie file there, with mode 0600"
         ) from error
     except OSError as error:
         raise CookieError(f"cannot read the cookie file {path}: {error.strerror or error}") from error
-    return _checked(data, f"the cookie file {path}")
+    if len(data) > _FILE_LIMIT_BYTES:
+        raise CookieError(
+            f"the cookie file {path} has more than {_FILE_LIMIT_BYTES} bytes: check that it is the right one"
+        )
+    return _parse([data], f"the cookie file {path}")
 
 
-def _checked(data: bytes, what: str) -> bytes:
-    """Return one or two lines without white space around them."""
-    lines = [line.strip() for line in data.splitlines() if line.strip()]
-    cookie = b"\n".join(lines)
-    if not cookie:
+def _parse(texts: Sequence[str | bytes], what: str) -> _Cookies:
+    """Return the one or two cookies in these texts. Raises `CookieError`."""
+    data = [text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text for text in texts]
+    cookies = [one for text in data for one in _cookies_in(text, what)]
+    if not cookies:
         raise CookieError(f"{what} is empty: put the cluster's cookie there")
-    if len(cookie) > _LIMIT_BYTES:
+    if (size := max(map(len, cookies))) > _LIMIT_BYTES:
         raise CookieError(
-            f"{what} has {len(cookie)} bytes, but a cookie has at most {_LIMIT_BYTES}: check that it is the right one"
+            f"{what} has {size} bytes, but a cookie has at most {_LIMIT_BYTES}: check that it is the right one"
         )
-    if len(lines) > 2:
-        raise CookieError(
-            f"{what} has {len(lines)} lines, but at most two cookies are valid: remove the others"
+    if len(cookies) > 2:
+        raise CookieError(f"{what} has {len(cookies)} cookies, but at most two are valid: remove the others")
+    if len(cookies) == 1 and not isinstance(data[0], _Cookies):
+        # Nodes of earlier versions take a byte order mark for a part of the cookie.
+        marked = [line.strip() for line in data[0].splitlines() if line.startswith(BOM_UTF8)]
+        cookies += [line for line in marked[:1] if line.removeprefix(BOM_UTF8).strip() == cookies[0]]
+    found = _Cookies(b"\n".join(cookies))
+    found.each = tuple(cookies)
+    return found
+
+
+def _cookies_in(text: bytes, what: str) -> Sequence[bytes]:
+    if isinstance(text, _Cookies):
+        return text.each
+    lines = [bare for line in text.splitlines() if (bare := line.strip().removeprefix(BOM_UTF8).strip())]
+    if _is_utf16(text):
+        problem = f"{what} is in UTF-16, as PowerShell's `>` writes it: save it as UTF-8 or ASCII"
+        if len(lines) > 1:
+            raise CookieError(problem)
+        log.warning("%s. Until then, only an exact copy of it matches", problem)
+    cookies = _without_comments(lines, what)
+    if any(map(_is_shell_syntax, cookies)):
+        log.warning(
+            "%s has quotes around the cookie, or %s= before it. They count as a part of the cookie: remove them, unless "
+            "all nodes have them",
+            what,
+            COOKIE_VARIABLE,
         )
-    if (shortest := min(map(len, lines))) < MIN_BYTES:
-        raise CookieError(
-            f"{what} is too short ({shortest} bytes), so it could be guessed: use a line of at least {MIN_BYTES} "
-            "random characters, for example from `openssl rand -hex 32`"
+    if len(cookies) < 2 or (len(cookies) == 2 and min(map(len, cookies)) >= MIN_BYTES):
+        return cookies
+    log.warning(
+        "%s has %d lines, which count as one cookie together. Two cookies need two lines of at least %d bytes each, "
+        "or %s",
+        what,
+        len(cookies),
+        MIN_BYTES,
+        SECOND_VARIABLE,
+    )
+    return [b"\n".join(cookies)]
+
+
+def _without_comments(lines: list[bytes], what: str) -> list[bytes]:
+    comments = [line for line in lines if line.startswith(b"#")]
+    if not comments:
+        return lines
+    if len(lines) == 1:
+        log.warning(
+            "the only line of %s begins with #, and is used as the cookie. If it is a comment, add the cookie below it",
+            what,
         )
-    return cookie
+        return lines
+    if len(comments) == len(lines):
+        raise CookieError(f"{what} has only comments: add the cluster's cookie, on a line without # in front")
+    if any(len(line) >= MIN_BYTES and len(line.split()) == 1 and line.strip(b"#-=") for line in comments):
+        log.warning(
+            "%s has a line that looks like a cookie, but begins with #, so it is ignored. If it is a cookie, give the "
+            "two in %s and %s",
+            what,
+            COOKIE_VARIABLE,
+            SECOND_VARIABLE,
+        )
+    return [line for line in lines if not line.startswith(b"#")]
+
+
+def _is_utf16(text: bytes) -> bool:
+    """Whether this is mostly ASCII in UTF-16: every second byte is zero."""
+    even, odd = text[0::2].count(0), text[1::2].count(0)
+    return min(even, odd) == 0 and max(even, odd) > max(2, len(text) // 3)
+
+
+def _is_shell_syntax(cookie: bytes) -> bool:
+    quoted = len(cookie) > 1 and cookie[:1] == cookie[-1:] and cookie[:1] in b"'\""
+    return quoted or cookie.removeprefix(b"export ").startswith(f"{COOKIE_VARIABLE}=".encode())

@@ -83,8 +83,8 @@ def test_settings_that_cannot_work_are_refused_at_the_start(tmp_path: Path) -> N
     contexts = tls.context(0.0, server=True), tls.context(0.0, server=False)
     with pytest.raises(quorate.ConfigError, match="a watchdog is another process"):
         quorate.Node("a@127.0.0.1", cookie=COOKIE, tls=contexts, cluster=["b@h:1"], watchdog=True)
-    with pytest.raises(quorate.CookieError, match="too short"):
-        quorate.Node("a@127.0.0.1", cookie="s3cret")
+    with pytest.raises(quorate.CookieError, match="is empty"):
+        quorate.Node("a@127.0.0.1", cookie=" ")
     with pytest.raises(quorate.ConfigError, match="all three"):
         Credentials(tls_cert=tmp_path).tls()
 

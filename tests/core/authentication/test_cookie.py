@@ -1,7 +1,9 @@
 """Where the cookie comes from, and which files are refused."""
 
+import hashlib
 import os
 import stat
+from codecs import BOM_UTF8
 from pathlib import Path
 
 import pytest
@@ -138,19 +140,111 @@ def test_two_cookies_come_from_a_list_from_two_lines_or_from_two_variables(tmp_p
     assert keys_of(resolve(QUORATE_COOKIE=OLD, QUORATE_SECOND_COOKIE="")) == keys_of(OLD)
 
 
-@pytest.mark.parametrize(
-    ("cookie", "why"),
-    [
-        ("x" * 15, "too short"),
-        ("s3cret" + " " * 16, "too short"),
-        ([OLD, "s3cret"], "too short"),
-        ([OLD, NEW, OLD], "at most two"),
-        ([], "empty"),
-    ],
-)
-def test_short_cookies_and_more_than_two_are_refused(cookie: Cookie, why: str) -> None:
+@pytest.mark.parametrize(("cookie", "why"), [([OLD, NEW, OLD], "at most two"), ([], "empty")])
+def test_a_list_has_one_cookie_or_two(cookie: Cookie, why: str) -> None:
     with pytest.raises(CookieError, match=why):
         keys_of(cookie)
+
+
+@pytest.mark.parametrize("cookie", ["x" * 15, "s3cret" + " " * 16, [OLD, "s3cret"]])
+def test_a_short_cookie_works_with_a_warning(cookie, caplog) -> None:
+    assert keys_of(cookie).guessable
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
+    assert "could be guessed" in caplog.text
+    assert "s3cret" not in caplog.text
+
+
+def from_file(text, tmp_path):
+    return keys_of(resolve(cookie_file(tmp_path / "c", text)))
+
+
+def from_variable(text, tmp_path):
+    return keys_of(resolve(QUORATE_COOKIE=os.fsdecode(text)))
+
+
+def from_argument(text, tmp_path):
+    return keys_of(text)
+
+
+each_source = pytest.mark.parametrize("read", [from_file, from_variable, from_argument])
+
+
+@each_source
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"# the cookie of the production cluster\n%s\n",
+        b"%s\r\n  # rotated in spring, by the book\r\n",
+        b"#\n" + b"#" * 40 + b"\n# Schl\xfcssel f\xfcr die Produktion\n\n%s",
+        BOM_UTF8 + b"# saved by an editor that marks its files\r\n%s",
+    ],
+)
+def test_a_comment_is_no_cookie(read, text, tmp_path, caplog) -> None:
+    assert read(text % OLD.encode(), tmp_path) == keys_of(OLD)
+    assert not caplog.records
+
+
+@each_source
+def test_a_cookie_that_is_commented_out_is_not_valid_and_the_log_says_so(read, tmp_path, caplog) -> None:
+    assert read(f"#0123456789abcdef\n{NEW}".encode(), tmp_path) == keys_of(NEW)
+    assert "it is ignored" in caplog.text
+
+
+@each_source
+def test_the_only_line_is_the_cookie_even_if_it_looks_like_a_comment(read, tmp_path, caplog) -> None:
+    key = hashlib.scrypt(b"#0123456789abcdef", salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32)
+    assert read(b"#0123456789abcdef\n", tmp_path).each == (key,)
+    assert caplog.text.count("is used as the cookie") == 1
+
+
+def test_either_of_two_variables_may_begin_like_a_comment() -> None:
+    both = keys_of(resolve(QUORATE_COOKIE=f"#{OLD}", QUORATE_SECOND_COOKIE=NEW))
+    assert both.each == (*keys_of(f"#{OLD}").each, *keys_of(NEW).each)
+
+
+@each_source
+def test_comments_alone_are_refused(read, tmp_path) -> None:
+    with pytest.raises(CookieError, match="only comments"):
+        read(b"# the cookie of the production cluster\n# goes below this line\n", tmp_path)
+
+
+@each_source
+@pytest.mark.parametrize("lines", [[OLD, "Zg=="], [OLD, NEW, OLD + NEW]], ids=["wrapped", "three"])
+def test_no_single_line_of_a_wrapped_cookie_is_valid(read, lines, tmp_path, caplog) -> None:
+    keys = read("\n".join(lines).encode(), tmp_path)
+    assert "one cookie together" in caplog.text
+    assert keys == read("\r\n".join(lines).encode(), tmp_path)
+    (key,) = keys.each
+    assert all(key not in keys_of(line).each for line in lines)
+
+
+@each_source
+def test_a_byte_order_mark_is_ignored_and_still_matches_a_node_that_counts_it(read, tmp_path) -> None:
+    marked = BOM_UTF8 + OLD.encode()
+    counted = hashlib.scrypt(marked, salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32)
+    assert read(marked + b"\r\n", tmp_path).each == (*keys_of(OLD).each, counted)
+    assert read(marked + f"\n{NEW}".encode(), tmp_path) == keys_of([OLD, NEW])
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_a_file_in_utf_16_is_named_as_such(encoding, tmp_path, caplog) -> None:
+    with pytest.raises(CookieError, match="is in UTF-16"):
+        from_file(f"{OLD}\r\n".encode(encoding), tmp_path)
+    from_file(OLD.encode(encoding), tmp_path)
+    assert "is in UTF-16" in caplog.text
+
+
+@pytest.mark.parametrize("line", [f'"{OLD}"', f"'{OLD}'", f"export QUORATE_COOKIE={OLD}"])
+def test_the_syntax_of_a_shell_is_pointed_out(line, tmp_path, caplog) -> None:
+    assert from_file(line.encode(), tmp_path) != keys_of(OLD)
+    assert "count as a part of the cookie" in caplog.text
+
+
+def test_a_huge_file_is_refused_without_being_read(tmp_path) -> None:
+    path = cookie_file(tmp_path / "c")
+    os.truncate(path, 2**40)  # sparse
+    with pytest.raises(CookieError, match="check that it is the right one"):
+        resolve(path)
 
 
 def test_a_key_is_derived_once_and_never_shown() -> None:
