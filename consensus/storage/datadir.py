@@ -11,9 +11,15 @@
 
 The identity determines the node's `creation`. Each opening makes a new one durable before anything else happens, so no
 two runs of a node share one. A directory that has held promises is never taken for a new one.
+
+Format 1 knew voters by their names alone, and had no id of the cluster. So each node derives the ids of all directories,
+and that of the cluster, from the list of voters, which was the same on all of them. Until the log is converted too
+(`engines/raft/format_1.py`), the identity has the format `CONVERTING`, which all earlier versions refuse as a newer one.
 """
 
+import hashlib
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from crc32c import crc32c
@@ -28,16 +34,30 @@ IDENTITY = "identity"
 LOCK = "lock"
 INCOMPLETE = "incomplete"
 FORMAT = 3
+CONVERTING = 128 + FORMAT
 DIR_ID_BYTES = 16
 
 _MAGIC = b"quorid\n"
 
 
 @dataclass(frozen=True, slots=True)
+class Format1:
+    """What a log of format 1 was written with: the id that seeds its checksums, and the sorted names of the voters."""
+
+    dir_id: bytes
+    voters: tuple[str, ...]
+
+    def derived_id(self, node: str = "") -> bytes:
+        """The id that all nodes of the cluster give to the directory of a voter; without `node`, to the cluster."""
+        return hashlib.sha256("\n".join((*self.voters, node)).encode()).digest()[:DIR_ID_BYTES]
+
+
+@dataclass(frozen=True, slots=True)
 class Identity:
     """The record. `base_ms + open_count` is the number of the last start, as described at `DataDir.creation`.
 
-    `log_begun` is set once the directory has held a log. `cluster_id` is that of its cluster.
+    `log_begun` is set once the directory has held a log. `cluster_id` is that of its cluster. `format_1` is set while
+    the log may still be in that format.
     """
 
     node: str
@@ -46,6 +66,7 @@ class Identity:
     log_begun: bool
     base_ms: int
     cluster_id: bytes = b""
+    format_1: Format1 | None = None
 
 
 class DataDir:
@@ -99,6 +120,16 @@ class DataDir:
             identity = replace(self._identity, log_begun=True)
             await replace_file(self.disk, IDENTITY, encode_identity(identity))
             self._identity = identity
+
+    @property
+    def identity(self) -> Identity:
+        return self._identity
+
+    async def converted(self) -> None:
+        """Record, durably, that the log and the snapshots are in the present format. Raises `OSError`."""
+        identity = replace(self._identity, format_1=None)
+        await replace_file(self.disk, IDENTITY, encode_identity(identity))
+        self._identity = identity
 
     async def filled(self) -> None:
         """The restored state is complete and durable, so a node can start on it. Raises `OSError`."""
@@ -157,8 +188,8 @@ def require_complete(disk: Disk) -> None:
     """Check that the directory was not left half-filled by a restore. Raises `WrongDataDir`."""
     if disk.exists(INCOMPLETE):
         raise WrongDataDir(
-            f"{disk.describe()} is incomplete, because `quorate restore` or `quorate store copy` was interrupted. Run that "
-            f"command again with an empty directory"
+            f"{disk.describe()} is incomplete, because `quorate restore` or `quorate store copy` was interrupted. No node "
+            f"has used it, and its source is unchanged. Empty it, and run that command again"
         )
 
 
@@ -212,6 +243,7 @@ def _is_empty(disk: Disk) -> bool:
 
 def encode_identity(identity: Identity) -> bytes:
     """magic 7 | format 1 | CRC32C of the rest 4 | msgpack."""
+    old = identity.format_1
     body = pack(
         [
             identity.node,
@@ -220,42 +252,51 @@ def encode_identity(identity: Identity) -> bytes:
             identity.log_begun,
             identity.base_ms,
             identity.cluster_id,
+            *([] if old is None else [old.dir_id, old.voters]),
         ]
     )
-    head = _MAGIC + FORMAT.to_bytes(1, "little")
+    head = _MAGIC + (FORMAT if old is None else CONVERTING).to_bytes(1, "little")
     return head + crc32c(body, crc32c(head)).to_bytes(4, "little") + body
 
 
 def decode_identity(data: bytes, where: str) -> Identity:
-    """Decode a record. Raises `LogCorrupt`, `NewerFormat`, `WrongDataDir`."""
+    """Decode a record of any released format. Raises `LogCorrupt`, `NewerFormat`, `WrongDataDir`."""
     head, crc, body = data[:8], data[8:12], data[12:]
     if head[:7] == _MAGIC and crc == crc32c(body, crc32c(head)).to_bytes(4, "little"):
-        if head[7] > FORMAT:
+        version = head[7]
+        if version > FORMAT and version != CONVERTING:
             raise NewerFormat(
-                f"{where} is in format {head[7]} of a newer version of quorate. This version reads format {FORMAT}. "
+                f"{where} is in format {version} of a newer version of quorate. This version reads format {FORMAT}. "
                 f"Start the node with the newer version"
             )
-        if head[7] < FORMAT:
+        if version not in (1, FORMAT, CONVERTING):
             raise WrongDataDir(
-                f"{where} is in format {head[7]}, of an early version of quorate. This version reads only format "
-                f"{FORMAT}. Start the node with an empty data directory"
+                f"{where} is in format {version}, which no release of quorate has written. Nothing was changed. Start the "
+                "node with the version that wrote it. A cluster that begins with empty directories instead has none of "
+                "its singletons and states"
             )
-        try:
-            match unpack(body):
-                case [
-                    str(node),
-                    bytes(dir_id),
-                    int(open_count),
-                    bool(log_begun),
-                    int(made_ms),
-                    bytes(cluster_id),
-                ]:
-                    return Identity(node, dir_id, open_count, log_begun, made_ms, cluster_id)
-        except DecodeError:
-            pass
+        with suppress(DecodeError):
+            if (identity := _identity_of(version, unpack(body))) is not None:
+                return identity
     raise LogCorrupt(
         f"{where} is corrupt, so the owner of the directory is unknown. {segments.ADVICE}", path=where
     )
+
+
+def _identity_of(version: int, fields: object) -> Identity | None:
+    match fields:
+        case [str(node), str(voters), bytes(dir_id), int(open_count), bool(log_begun)] if version == 1:
+            old = Format1(dir_id, tuple(voters.split(", ")))
+            if node in old.voters:
+                return Identity(node, old.derived_id(node), open_count, log_begun, 0, old.derived_id(), old)
+        case [str(node), bytes(dir_id), int(opened), bool(log_begun), int(base_ms), bytes(cluster_id), *more]:
+            identity = Identity(node, dir_id, opened, log_begun, base_ms, cluster_id)
+            match more:
+                case [] if version == FORMAT:
+                    return identity
+                case [bytes(old_id), list(names)] if version == CONVERTING:
+                    return replace(identity, format_1=Format1(old_id, tuple(names)))
+    return None
 
 
 async def replace_file(

@@ -37,10 +37,11 @@ _PREAMBLE_MAGIC = b"quorlog\n"
 PREAMBLE_BYTES = _PREAMBLE.size
 
 ADVICE = (
-    "Nothing was changed. Move the directory away and start the node with an empty one. When a majority of the "
-    "voters has agreed, the leader fills it, and the node votes again. Replace one directory at a time. Never restore "
-    "an old copy: it lacks what the node has promised since. (Only a cluster of one node has to restore its backup, "
-    "because there is no other copy of its data.)"
+    "Nothing was changed. Move the directory away, and keep it. If a majority of the voters is intact, start the node with "
+    "an empty one: the leader fills it, and the node votes again. That loses the states that were parked on this node, unless "
+    "you copy parked/ into the new directory first. Replace one directory at a time. Never restore an old copy: it lacks what "
+    "the node has promised since. Without such a majority, as in a cluster of one node, empty directories lose all "
+    "singletons and their states: use `quorate recover` on the intact directories, or restore a backup."
 )
 
 

@@ -30,9 +30,10 @@ from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.consensus.storage import RaftStorage, open_data_dir
 from quorate.consensus.storage.datadir import IDENTITY, decode_identity, refused, require_complete
 from quorate.consensus.storage.snapshots import decode_head, encode_head, is_snapshot
-from quorate.consensus.storage.storage import read_storage
 from quorate.consensus.store import KeyValue
 from quorate.core import DataDirError, DirectoryLock, Disk
+
+from . import format_1
 
 REVISION_GAP = 1_000_000_000
 _SLICE = 500  # entries between two pauses for the event loop
@@ -66,7 +67,7 @@ async def read_backup(data: bytes, where: str) -> Contents:
     content = data[start:]
     if (len(content), crc32c(content)) != (meta.size_bytes, meta.checksum):
         raise ValueError(f"{where} is incomplete or damaged")
-    machine = await machine_of(Snapshot(meta, content))
+    machine = await machine_of(await format_1.present_snapshot(Snapshot(meta, content)))
     # Nodes that join the new cluster would refuse higher terms and indexes, and higher revisions leave too few for it.
     if not (0 < meta.term < TERM_LEAD_LIMIT and meta.index < INDEX_LEAD_LIMIT and machine.revision < 1 << 62):
         raise ValueError(
@@ -90,7 +91,7 @@ async def read_directory(disk: Disk) -> Contents:
             identity = decode_identity(file.read(0, file.size()), disk.describe(IDENTITY))
         finally:
             file.close()
-        recovered = await read_storage(disk, identity.dir_id, must_exist=identity.log_begun)
+        recovered = await format_1.read_any(disk, identity)
     except OSError as error:
         raise refused(disk, error) from error
     finally:
@@ -156,7 +157,9 @@ async def found_with(
     """
     require_complete(disk)
     if disk.exists(IDENTITY):
-        raise WrongDataDir(f"{disk.describe()} is in use by a cluster already. Choose an empty directory")
+        raise WrongDataDir(
+            f"{disk.describe()} is in use by a cluster already. Keep it, and name a directory that does not exist yet"
+        )
     contents.machine.skip_revisions(later_revision(contents.machine.revision, now_ms))
     data_dir = await open_data_dir(disk, node, token=token, now_ms=now_ms, to_fill=True)
     try:
@@ -174,8 +177,8 @@ async def found_with(
         await data_dir.filled()
     except (OSError, DiskFailed) as error:
         raise DataDirError(
-            f"{disk.describe()} is incomplete: {error.__cause__ or error}. Free space or repair the disk, then run this "
-            f"command again with an empty directory"
+            f"{disk.describe()} is incomplete: {error.__cause__ or error}. Free space or repair the disk. Then "
+            f"empty that directory, which no node has used, and run this command again"
         ) from error
     finally:
         data_dir.close()

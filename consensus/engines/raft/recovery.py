@@ -13,6 +13,7 @@ from quorate.consensus.storage.segments import ADVICE
 from quorate.consensus.store import Timing
 from quorate.core import ConfigError
 
+from . import format_1
 from .voter_policy import VoterPlan
 
 SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
@@ -45,7 +46,7 @@ class Parts:
 async def recover(
     name: str, data_dir: DataDir, config: RaftStoreConfig, *, rng: Callable[[], float], now: float
 ) -> Parts:
-    """Read everything back.
+    """Read everything back. A directory of format 1 is converted first.
 
     Raises `ConfigError`, `LogCorrupt`, `NewerFormat`, `WrongDataDir`, and `DataDirError` if the operating system
     reports an error. Then nothing stays open.
@@ -63,6 +64,7 @@ async def recover(
         )
     except ValueError as error:
         raise ConfigError(f"invalid times: {error}") from error
+    await format_1.convert(data_dir)
     storage, recovered = await RaftStorage.open(data_dir)
     try:
         where = data_dir.disk.describe()

@@ -165,7 +165,7 @@ def test_a_format_that_cannot_be_continued_is_refused(monkeypatch: pytest.Monkey
         with monkeypatch.context() as patched:
             patched.setattr(datadir, "FORMAT", datadir.FORMAT - 1)
             (await opened(disk)).close()
-        with pytest.raises(WrongDataDir, match=r"a:/identity is in format 2, of an early version"):
+        with pytest.raises(WrongDataDir, match=r"a:/identity is in format 2, which no release"):
             await opened(disk)
 
     run(main())

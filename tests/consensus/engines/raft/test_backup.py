@@ -46,7 +46,7 @@ def test_a_cluster_that_has_lost_its_majority_begins_anew_with_a_survivor(snapsh
         assert contents.node == "c" and contents.machine.get(b"k39") == last
         world = world_of("abc")
         await found_with(contents, world.disk("a"), "a", token=SeededEntropy(4).token, now_ms=0)
-        with pytest.raises(WrongDataDir, match="Choose an empty directory"):
+        with pytest.raises(WrongDataDir, match="name a directory that does not exist yet"):
             await found_with(contents, world.disk("a"), "a", token=SeededEntropy(4).token, now_ms=0)
         await world.start()
         await until_voters(world, "abc")
@@ -148,7 +148,7 @@ def test_no_node_starts_on_a_directory_that_was_not_filled_completely() -> None:
         disk = SimDisk("x", capacity_bytes=4000)
         token = SeededEntropy(4).token
         with pytest.raises(
-            DataDirError, match=r"No space left.* run this command again with an empty directory"
+            DataDirError, match=r"No space left.* which no node has used, and run this command again"
         ):
             await found_with(await read_backup(backup, "x"), disk, "a", token=token, now_ms=0)
         disk.set_capacity(None)
@@ -157,7 +157,7 @@ def test_no_node_starts_on_a_directory_that_was_not_filled_completely() -> None:
             read_directory(disk),
             found_with(await read_backup(backup, "x"), disk, "a", token=token, now_ms=0),
         ):
-            with pytest.raises(WrongDataDir, match="again with an empty directory"):
+            with pytest.raises(WrongDataDir, match="Empty it, and run that command again"):
                 await use
 
     run_virtual(main())

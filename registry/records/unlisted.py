@@ -1,0 +1,43 @@
+"""The parked states of the first release, which no `History` lists: `parked/<hash of the name>-<fence>.parked`.
+
+Each file is one record: length, CRC-32C, and `[name, fence, node, state]`. That release listed the opposite in the store: the
+last fences whose states had reached the next owner. The conversion of a data directory keeps those lists under `RECEIVED`.
+"""
+
+import struct
+
+import crc32c
+
+from quorate.core import DecodeError, Disk, unpack
+
+from .parking import ParkedState
+from .state_files import DIRECTORY
+
+RECEIVED = b"su/"
+_SUFFIX = ".parked"
+_HEAD = struct.Struct(">II")
+
+
+def unlisted_paths(disk: Disk) -> list[str]:
+    """The files, sorted by singleton and then by fence."""
+    return [f"{DIRECTORY}/{name}" for name in disk.list(DIRECTORY) if name.endswith(_SUFFIX)]
+
+
+def read_file(disk: Disk, path: str) -> bytes:
+    """Raises `OSError`."""
+    file = disk.open(path)
+    try:
+        return file.read(0, file.size())
+    finally:
+        file.close()
+
+
+def decode_unlisted(data: bytes) -> ParkedState:
+    """Raises `DecodeError`."""
+    body = data[_HEAD.size :]
+    if data[: _HEAD.size] != _HEAD.pack(len(body), crc32c.crc32c(body)):
+        raise DecodeError("its length or its checksum is wrong")
+    match unpack(body):
+        case [bytes(name), int(fence), str(node), bytes(state)]:
+            return ParkedState(name, fence, node, state)
+    raise DecodeError("it does not hold a parked state")
