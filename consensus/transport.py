@@ -18,6 +18,9 @@ from quorate.core import DecodeError, pack, unpack
 RAFT_CLOCK = "raft clock"
 """The feature of a node that can decode a clock in the reply to a Raft heartbeat."""
 
+LEAVING = "leaving"
+"""The feature of a node that can decode the message `Leaving`."""
+
 _CHECKSUM_BYTES = 4
 _RESIDUE = 0x48674BC7  # the CRC32C of any bytes followed by their own CRC32C
 

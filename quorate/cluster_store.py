@@ -28,7 +28,7 @@ from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.consensus.raft import Raft
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.storage.session_file import SessionFile
-from quorate.consensus.transport import RAFT_CLOCK
+from quorate.consensus.transport import LEAVING, RAFT_CLOCK
 from quorate.core import (
     Channel,
     ConfigError,
@@ -170,7 +170,7 @@ def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
     engine = setup.engine
     pace = f"{_PACE} {timing.election_s:g} s, session {timing.session_ttl_s:g} s"
     where = f"etcd at {engine.prefix.decode()}" if isinstance(engine, EtcdAddress) else "the cluster itself"
-    return frozenset({pace, RAFT_CLOCK, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
+    return frozenset({pace, RAFT_CLOCK, LEAVING, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
 
 
 def warn_of_peer(name: str, own: frozenset[str], peer: Peer, setup: StoreSetup) -> None:

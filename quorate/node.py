@@ -24,6 +24,7 @@ from quorate.consensus import (
     DataDir,
     MemberStore,
     NoQuorum,
+    RaftStore,
     Store,
     Timing,
     Watch,
@@ -114,7 +115,7 @@ class Node(ProcessNode):
     * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
-      with a data directory, and replaces one that is lost for good.
+      with a data directory, and replaces one that is drained or lost for good.
     * `cluster`: nodes of the cluster to join, one or more. Those that are named here found it if it does not exist yet.
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
@@ -209,6 +210,7 @@ class Node(ProcessNode):
             has_directory=self._has_directory,
             discovers=discovery is not None,
         )
+        self._counts_voters = isinstance(voters, int)
         try:
             times = times_of(Preset(preset))
         except ValueError:
@@ -429,10 +431,27 @@ class Node(ProcessNode):
     async def drain(self, deadline_s: float = 30.0) -> DrainReport:
         """Hand over leadership and singletons to the other nodes. No new singletons are placed here.
 
+        If the cluster chooses its voters, a learner that is up to date gets this node's vote.
+
         The report lists the singletons that could not be handed over in time. Their state is saved in the store, or on this
         node's disk until this node is back. Without a disk, the node waits until the store or the next owners have the
         states, and `close` logs an error that names those that may be lost. The node keeps running until `close`.
         """
+        store, clock = self.store, self.runtime.clock
+        await store.transfer_leadership()
+        until = clock.monotonic() + deadline_s
+        # A node that was started alone has to be able to start alone again.
+        if isinstance(store, RaftStore) and (self._counts_voters or store.status().voters != (self.name,)):
+            store.leave()
+        report = await self.singletons.drain(deadline_s)
+        if isinstance(store, RaftStore):
+            await store.wait_for_successor(until - clock.monotonic())
+        self._warn_of_lost_majority()
+        if isinstance(self._states, VoterStates):
+            await self._states.wait_for_copies(until - clock.monotonic())
+        return report
+
+    def _warn_of_lost_majority(self) -> None:
         voters = self.store.status().voters
         others = len({*voters} & {*self.nodes()})
         if self.name in voters and len(voters) > 1 and others <= len(voters) // 2:
@@ -443,12 +462,6 @@ class Node(ProcessNode):
                 others,
                 len(voters),
             )
-        await self.store.transfer_leadership()
-        until = self.runtime.clock.monotonic() + deadline_s
-        report = await self.singletons.drain(deadline_s)
-        if isinstance(self._states, VoterStates):
-            await self._states.wait_for_copies(until - self.runtime.clock.monotonic())
-        return report
 
     async def failed(self) -> Exception:
         """Wait until this node has failed, and return the error. The caller should then close the node.

@@ -523,15 +523,9 @@ class Simulation:
 
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
         founders = [self.full(each) for each in self.founders]
-        return SimNode(
-            group,
-            self.full(name),
-            cookie=COOKIE,
-            voters=len(founders) if self.voters_change else founders,
-            cluster=founders,
-            runtime=runtime,
-            **self._settings | self._own_settings[name],
-        )
+        cluster = {"voters": len(founders) if self.voters_change else founders, "cluster": founders}
+        settings = cluster | self._settings | self._own_settings[name]
+        return SimNode(group, self.full(name), cookie=COOKIE, runtime=runtime, **settings)
 
     async def _run(self, machine: Machine, boot: Boot) -> None:
         """Run the program of a node's process: open the node, and close it if it fails."""

@@ -205,6 +205,13 @@ class Linked:
 
 
 @record(frozen=True, slots=True)
+class Leaving:
+    """A replica tells the leader, again and again, that its node is being drained. It wants no vote. There is no answer."""
+
+    id: int
+
+
+@record(frozen=True, slots=True)
 class Follow:
     """A member, which keeps no log, asks a replica for what was committed after entry `index`.
 
@@ -251,7 +258,7 @@ _CHANNELS = frozenset(int(channel) for channel in StoreChannel)
 
 LeaderRequest = Propose | Barrier | Keepalive | Renew
 LeaderResponse = Confirmed | Gone | Refused | Renewed
-MembershipMessage = AskVoters | KnownVoters | AskLinked | Linked
+MembershipMessage = AskVoters | KnownVoters | AskLinked | Linked | Leaving
 FlowMessage = AskReceipt | Receipt
 Message = (
     LeaderRequest | Proposals | LeaderResponse | MembershipMessage | FlowMessage | Follow | LogPart | Relayed
@@ -259,7 +266,7 @@ Message = (
 
 _PROPOSE, _BARRIER, _KEEPALIVE, _CONFIRMED, _GONE, _REFUSED = range(1, 7)
 _ASK_VOTERS, _KNOWN_VOTERS, _PROPOSALS, _ASK_LINKED, _LINKED, _FOLLOW, _LOG_PART = range(7, 14)
-_RENEW, _RENEWED, _RELAYED, _ASK_RECEIPT, _RECEIPT = range(14, 19)
+_RENEW, _RENEWED, _RELAYED, _ASK_RECEIPT, _RECEIPT, _LEAVING = range(14, 20)
 
 
 def encode(message: Message) -> bytes:
@@ -301,6 +308,8 @@ def encode(message: Message) -> bytes:
             return seal([_ASK_RECEIPT, number])
         case Receipt(number):
             return seal([_RECEIPT, number])
+        case Leaving(number):
+            return seal([_LEAVING, number])
 
 
 def decode(payload: bytes) -> Message:
@@ -359,6 +368,8 @@ def decode(payload: bytes) -> Message:
             message = Relayed(number, source, target, StoreChannel(channel), content)
         case [17 | 18 as kind, int(number)]:
             message = AskReceipt(number) if kind == _ASK_RECEIPT else Receipt(number)
+        case [19, int(number)]:
+            message = Leaving(number)
         case _:
             raise DecodeError(f"invalid message to a store: kind {raw[0]!r} with {len(raw)} parts")
     assert not isinstance(message, Proposals)

@@ -25,6 +25,7 @@ from quorate.consensus.engines.client.protocol import (
     KnownVoters,
     LeaderRequest,
     LeaderResponse,
+    Leaving,
     Linked,
     LogPart,
     Message,
@@ -50,7 +51,7 @@ from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.storage.stats import LogStats
 from quorate.consensus.store import StoreStatus
-from quorate.consensus.transport import RAFT_CLOCK, StoreChannel, Transport, unseal
+from quorate.consensus.transport import LEAVING, RAFT_CLOCK, StoreChannel, Transport, unseal
 from quorate.core import SYNC_LIMIT_S, Clock, ConfigError, DecodeError, Entropy, TooLarge, sleep
 
 from .detours import Detours
@@ -76,6 +77,7 @@ from .voters import VoterAdmission
 log = logging.getLogger("quorate.consensus")
 
 CHANGE_S = 10.0  # for a change of voters that an operator has asked for
+PASS_VOTE_TIMEOUTS = 8  # election timeouts, for which a drain waits until a learner has its vote
 
 
 class RaftStore(StoreClient):
@@ -105,6 +107,7 @@ class RaftStore(StoreClient):
         self._data_dir = data_dir
         self._stall = Stall()
         self._told_of_disk = False
+        self._leaving = False
         self._linked_for: Configuration | None = None  # its members are the nodes to stay linked with
         self._changing = asyncio.Lock()  # one operator's change at a time
         self._replica = Replica(
@@ -204,6 +207,31 @@ class RaftStore(StoreClient):
 
     async def transfer_leadership(self) -> bool:
         return await self._leadership_transfer.run()
+
+    def leave(self) -> None:
+        """This node is being drained, so it wants no vote. The leader gives its vote to a learner, if the plan allows that."""
+        self._leaving = True
+        self._tell_of_leaving()
+
+    async def wait_for_successor(self, limit_s: float) -> None:
+        """After `leave`, wait until a learner has this node's vote. Returns early if none can get it."""
+        until = self._clock.monotonic() + min(limit_s, PASS_VOTE_TIMEOUTS * self._timing.election_s)
+        while self._leaving and self._voters.may_pass_vote():
+            if self._stopped is not None or self._clock.monotonic() >= until:
+                log.warning(
+                    "%s keeps its vote, because no learner was ready to take it in time. If this node will not come "
+                    "back, run `quorate members replace` before you stop another voter",
+                    self._name,
+                )
+                return
+            await sleep(self._clock, self._timing.heartbeat_s)
+
+    def _tell_of_leaving(self) -> None:
+        leader = self._replica.leader
+        if leader == self._name:
+            self._voters.receive(leader, Leaving(0), self._clock.monotonic())
+        elif leader is not None and self._transport.supports(leader, LEAVING):
+            self._send_message(leader, Leaving(0))
 
     async def backup(self) -> Snapshot:
         """The whole state, with everything that was acknowledged before this call. Raises `NoQuorum`."""
@@ -396,6 +424,9 @@ class RaftStore(StoreClient):
                 if isinstance(message, Linked) and self._detours.refused(peer, message):
                     self._lost(message.node)
                 self._voters.receive(peer, message, self._clock.monotonic())
+            case Leaving():
+                if own:
+                    self._voters.receive(peer, message, self._clock.monotonic())
             case Relayed():
                 self._receive_relayed(peer, message)
             case Follow():
@@ -510,6 +541,8 @@ class RaftStore(StoreClient):
         for node in self._detours.look(self._voters.replicas(), now):
             self._lost(node)
         self._voters.tick(now)
+        if self._leaving:
+            self._tell_of_leaving()
         configuration = self._replica.raft.configuration
         if configuration is not self._linked_for and configuration.voters:
             self._linked_for = configuration

@@ -2,7 +2,7 @@
 
 Every running node with a data directory receives the log. Those that do not vote are learners. As long as the cluster
 has fewer voters than planned, learners that have the whole log become voters. A voter that nobody has reached for a long
-time is replaced by a learner. The number of voters never falls, and it stays odd, because an even number tolerates no
+time is replaced by a learner, and so is one whose node is being drained. The number of voters never falls, and it stays odd, because an even number tolerates no
 more failures than the odd one below it.
 """
 
@@ -14,6 +14,7 @@ from quorate.consensus.engines.client.protocol import name_of
 from quorate.consensus.raft import Configuration, NodeId, PeerProgress, PeerState
 
 REPLACE_AFTER_S = 600.0
+LEAVING_INTERVALS = 3  # for which a node counts as leaving after it has said so
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +77,14 @@ def _have_left(before: frozenset[NodeId], target: frozenset[NodeId], now: frozen
 
 
 class VoterPolicy:
-    """For one leadership of the replica `own`, which begins at `now`."""
+    """For one leadership of the replica `own`, which begins at `now`. `interval_s` is the time between two looks."""
 
-    def __init__(self, plan: VoterPlan, own: NodeId, now: float) -> None:
+    def __init__(self, plan: VoterPlan, own: NodeId, now: float, interval_s: float = 1.0) -> None:
         self._plan = plan
         self._own = own
         self._begun_at = now
+        self._interval_s = interval_s
+        self._leaving: dict[str, float] = {}  # by node: when it last said that it is being drained
         self._committed = inf  # as of the last `look`
         self._reached_at: dict[NodeId, float] = {}  # when another voter last reported a link to this one
         self._denied: dict[NodeId, dict[str, float]] = {}  # when which voter last reported that there is none
@@ -105,6 +108,10 @@ class VoterPolicy:
         else:
             self._denied.setdefault(peer, {})[by] = now
 
+    def leaving(self, node: str, now: float) -> None:
+        """This node has said that it is being drained."""
+        self._leaving[node] = now
+
     def look(
         self,
         members: Configuration,
@@ -119,6 +126,8 @@ class VoterPolicy:
         """
         if members.outgoing:
             return None
+        since = now - LEAVING_INTERVALS * self._interval_s
+        self._leaving = {node: at for node, at in self._leaving.items() if at >= since}
         ready = [one for one in sorted(members.learners) if self._ready(one, members, progress, now)]
         self._committed = commit_index
         lost = [
@@ -126,8 +135,12 @@ class VoterPolicy:
             for one in self.silent(members, progress, now)
             if self._lost(one, members, progress, now) or self._bereft(one, progress, linked, now)
         ]
+        replying = [one for one in ready if now - progress[one].contact < self._interval_s]
         return (
-            self._grow(members, ready) or self._replace(members, ready, lost) or self._forget(members, lost)
+            self._grow(members, ready)
+            or self._replace(members, ready, lost)
+            or self._relieve(members, replying)
+            or self._forget(members, lost)
         )
 
     def _grow(self, members: Configuration, ready: list[NodeId]) -> VoterChange | None:
@@ -151,6 +164,17 @@ class VoterPolicy:
         )
         return VoterChange(members, target, done, frozenset({old}))
 
+    def _relieve(self, members: Configuration, ready: list[NodeId]) -> VoterChange | None:
+        """Pass on the vote of a node that is being drained. It stays a learner, because it may only be restarting."""
+        names = self._leaving.keys() - self._plan.only
+        leaving = [one for one in sorted(members.voters) if name_of(one) in names]
+        if not ready or not leaving:
+            return None
+        old, new = leaving[0], ready[0]
+        target = Configuration(members.voters - {old} | {new}, learners=members.learners - {new} | {old})
+        done = f"{name_of(new)} now votes in place of {name_of(old)}, which is being drained"
+        return VoterChange(members, target, done)
+
     def _forget(self, members: Configuration, lost: list[NodeId]) -> VoterChange | None:
         gone = members.learners.intersection(lost)
         if not gone:
@@ -170,6 +194,7 @@ class VoterPolicy:
             and peer.match_index >= self._committed
             and (not self._plan.only or name in self._plan.only)
             and name not in map(name_of, members.voters)
+            and name not in self._leaving
         )
 
     def _lost(

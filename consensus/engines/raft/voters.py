@@ -28,6 +28,7 @@ from quorate.consensus.engines.client.protocol import (
     AskLinked,
     AskVoters,
     KnownVoters,
+    Leaving,
     Linked,
     MembershipMessage,
     name_of,
@@ -184,6 +185,9 @@ class VoterAdmission:
                 self._answer_arrived(peer, message, now)
             case AskLinked(number, node):
                 self._send(peer, Linked(number, node, node in self._linked()))
+            case Leaving():
+                if self._policy is not None and peer in self.replicas():
+                    self._policy[1].leaving(peer, now)
             case Linked(_, node, linked):
                 if self._policy is not None:
                     for member in self._replica.raft.configuration.members:
@@ -255,6 +259,17 @@ class VoterAdmission:
     def votes(self) -> bool:
         """Whether this node certainly has a vote. It has none until its admission is committed."""
         return self._has_vote() and not self._replaced
+
+    def may_pass_vote(self) -> bool:
+        """Whether this node votes, and a learner is linked that the leader may choose in its place."""
+        raft, only = self._replica.raft, self._plan.only
+        members = raft.configuration
+        if not raft.changes_voters or self._name in only:
+            return False
+        if raft.id not in members.voters:  # its vote is needed until the change is committed
+            return raft.id in (raft.configuration_at(raft.commit_index) or members).electorate
+        learners = set(map(name_of, members.learners)).intersection(self._linked())
+        return bool(learners & only if only else learners)
 
     def _has_vote(self) -> bool:
         """According to its own log, which may be older than the admission of another directory in place of this one."""
@@ -403,7 +418,7 @@ class VoterAdmission:
     def _check_voters(self, now: float) -> None:
         raft = self._replica.raft
         if self._policy is None or self._policy[0] != raft.term:
-            self._policy = raft.term, VoterPolicy(self._plan, raft.id, now)
+            self._policy = raft.term, VoterPolicy(self._plan, raft.id, now, self._interval_s)
             self._requested = None
         policy, members, progress = self._policy[1], raft.configuration, raft.progress()
         requested, committed = self._requested, raft.configuration_index <= raft.commit_index
