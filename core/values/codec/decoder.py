@@ -172,7 +172,7 @@ class Decoder:
             object_pairs_hook=self._dict,
             strict_map_key=False,
             timestamp=AS_DATETIME,
-            max_array_len=min(len(data), parts.limit),
+            max_array_len=min(len(data), parts.members_limit),
             max_map_len=min(len(data), parts.entries_limit),
         )
 
@@ -192,6 +192,7 @@ class Decoder:
         self._depth = depth + 1
         if parts is not None:
             body = self._unpack_counting(data, parts)
+            parts.body(code, body)
         else:
             if len(data) > UNCHECKED_BYTES and self._limited:
                 check_complete(data)

@@ -21,9 +21,14 @@ FLAG_LIMIT_BITS = 256  # of a combination of flags
 FLAG_VALUES_LIMIT = 65_536  # combinations that a flag class remembers; Python never forgets one
 _PARTS_PER_BYTE = 4  # that a value can have at most, roughly
 _LARGE_DICT = 1000  # entries
+_LONG_LIST = 1000  # members
+_FLAT_PER_PART = 2  # members of a long list, if all of them are of the types that msgpack creates fastest
+_FLAT = frozenset({int, float, str, bytes, bool, type(None)})
 _NUMBER_BYTES = 16  # of a big int or a Decimal, that count as one part
 _EXTENSION_PARTS = 20
 _TUPLE, _BIG_INT, _DECIMAL = int(Code.TUPLE), int(Code.BIG_INT), int(Code.DECIMAL)
+_NESTED = object()  # stands for a dict or an extension in `Parts.check`
+_HASHED = frozenset({_TUPLE, int(Code.SET), int(Code.FROZENSET)})
 
 
 def uncounted_bytes(limit_bytes: int, elements_limit: int) -> int:
@@ -31,30 +36,47 @@ def uncounted_bytes(limit_bytes: int, elements_limit: int) -> int:
     return min(limit_bytes, elements_limit // _PARTS_PER_BYTE)
 
 
+def _discount(members: list[Any]) -> int:
+    """By how many parts a long list is cheaper than its number of members."""
+    beyond = len(members) - _LONG_LIST
+    return beyond - beyond // _FLAT_PER_PART if _FLAT.issuperset(map(type, members)) else 0
+
+
 class Parts:
     """Counts the parts of one value, and raises `DecodeError` when there are more than `limit`.
 
     The numbers follow the time that decoding takes. A member of a list or a tuple is one part, and each of these has
     at least three. An entry of a dict is two, or four in a large dict. A dataclass, a set or a pid adds twenty.
+    In a long list of nothing but numbers and texts, two members are one part.
     """
 
-    __slots__ = ("_left", "_nested_bytes", "entries_limit", "limit")
+    __slots__ = ("_left", "_nested_bytes", "entries_limit", "limit", "members_limit")
 
     def __init__(self, limit: int) -> None:
         self.limit = self._left = limit
         self.entries_limit = max(_LARGE_DICT, limit // 4)  # so that msgpack does not even read a larger dict
+        self.members_limit = limit * _FLAT_PER_PART
         self._nested_bytes = 0
 
     def members(self, members: list[Any]) -> list[Any]:
-        self._left -= max(3, len(members))
+        size = len(members)
+        self._left -= max(3, size) if size <= _LONG_LIST else size - _discount(members)
         if self._left < 0:
             raise self._too_many()
         return members
 
-    def entries(self, pairs: list[tuple[Any, Any]]) -> None:
+    def body(self, code: int, body: object) -> None:
+        """Count the members of a tuple or a set in full, after `members`: hashing and examining them is slow."""
+        if code in _HASHED and type(body) is list and len(body) > _LONG_LIST:
+            self._left -= _discount(body)
+            if self._left < 0:
+                raise self._too_many()
+
+    def entries(self, pairs: list[tuple[Any, Any]]) -> object:
         self._left -= 4 + len(pairs) * (4 if len(pairs) > _LARGE_DICT else 2)
         if self._left < 0:
             raise self._too_many()
+        return _NESTED
 
     def extension(self, code: int, size_bytes: int) -> None:
         """Count an extension, without the parts of its body."""
@@ -74,25 +96,27 @@ class Parts:
                 f"more than {NESTED_LIMIT_BYTES:,} bytes of nested tuples, sets and dataclasses in total"
             )
 
-    def check(self, data: bytes) -> None:
+    def check(self, data: bytes) -> object:
         """Count the parts of an encoded value without decoding its extensions."""
         try:
-            msgpack.unpackb(
+            return msgpack.unpackb(
                 data,
                 ext_hook=self._check_extension,
                 list_hook=self.members,
                 object_pairs_hook=self.entries,
                 strict_map_key=False,
-                max_array_len=self.limit,
+                max_array_len=self.members_limit,
                 max_map_len=self.entries_limit,
             )
         except ValueError as error:  # a single list or dict is over the limit
             raise self._too_many() from error
 
-    def _check_extension(self, code: int, data: bytes) -> None:
+    def _check_extension(self, code: int, data: bytes) -> object:
         self.extension(code, len(data))
-        if code != _BIG_INT:
-            self.check(data)
+        if code == _BIG_INT:
+            return 0
+        self.body(code, self.check(data))
+        return _NESTED
 
     def _too_many(self) -> DecodeError:
         return DecodeError(f"more than {self.limit:,} parts")

@@ -390,7 +390,7 @@ def test_attachments_count_among_the_frames_that_wait(play: Play) -> None:
 
 def test_a_signal_with_too_many_elements_is_not_decoded_again_in_all_its_fields() -> None:
     field = [0] * 70_000
-    (signal,) = decode(Codec(elements_limit=100_000), pack([SEND, 1, 1, field, field, field]))
+    (signal,) = decode(Codec(elements_limit=50_000), pack([SEND, 1, 1, field, field, field]))
     assert [type(part) for part in signal[3:]] == [list, Undecodable, Undecodable]
 
 

@@ -292,6 +292,12 @@ def test_the_limit_on_parts_can_be_another() -> None:
     assert len(many.decode(many.encode([1] * 300_000))) == 300_000
 
 
+@pytest.mark.parametrize("member", [7, 0.5, "text", None])
+def test_a_list_of_half_a_million_flat_values_travels(member) -> None:
+    arguments = [[member] * 500_000 + [2**70]], {}
+    assert CODEC.decode_call(CODEC.encode_call(*arguments)) == arguments
+
+
 def nested(levels: int, inner: object) -> object:
     for _ in range(levels):
         inner = (inner,)
@@ -301,13 +307,27 @@ def nested(levels: int, inner: object) -> object:
 @pytest.mark.parametrize(
     ("value", "why"),
     [
-        (list(range(300_000)), r"more than 262,144 parts|300000 exceeds max_array_len\(262144\)"),
-        ([[1] * 100_000 for _ in range(3)], "more than 262,144 parts"),
+        ([1] * 530_000, r"more than 262,144 parts|530000 exceeds max_array_len"),
+        ([[1] * 100_000 for _ in range(6)], "more than 262,144 parts"),
+        ([1] * 300_000 + [{}], "more than 262,144 parts"),
+        ([1] * 300_000 + [()], "more than 262,144 parts"),
+        ((1,) * 300_000, "more than 262,144 parts"),
+        (set(range(270_000)), "more than 262,144 parts"),
         ([(i, i) for i in range(60_000)], "more than 262,144 parts"),
         ({(i, i): None for i in range(60_000)}, "more than 262,144 parts"),
         (nested(20, b"x" * 12_000_000), "nested tuples"),
     ],
-    ids=["flat", "lists", "tuples", "dict of tuples", "nested"],
+    ids=[
+        "flat",
+        "lists",
+        "with a dict",
+        "with a tuple",
+        "tuple",
+        "set",
+        "tuples",
+        "dict of tuples",
+        "nested",
+    ],
 )
 def test_a_value_of_too_many_parts_is_refused_by_its_sender_and_its_receiver(value: object, why: str) -> None:
     with pytest.raises(TooLarge, match=why):
