@@ -25,6 +25,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 from quorate.core.errors import CookieError
 from quorate.core.runtime.ports import Entropy
@@ -77,7 +78,7 @@ def keys_of(cookie: Cookie) -> Keys:
     """Check a cookie, or a list of two, and derive the keys. Raises `CookieError`."""
     if isinstance(cookie, Keys):
         return cookie
-    given = cookie if isinstance(cookie, list | tuple) else [cookie]
+    given: Sequence[Any] = cookie if isinstance(cookie, list | tuple) else [cookie]
     if not all(isinstance(part, str | bytes) for part in given):
         raise CookieError("the cookie must be a str or bytes, the same on all nodes, or a list of two")
     cookies = _parse(given, "the cookie").each
