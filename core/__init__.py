@@ -101,7 +101,7 @@ from .servers.gen_server import GenServer
 from .servers.invocation import CallRejected, call_method
 from .servers.reentrancy import reentrant
 from .servers.ref import Ref, method_name
-from .servers.replies import CallerError, From, Reply, raises
+from .servers.replies import CallerError, From, raises
 from .servers.start import start_held
 from .servers.sys import Statistics, Sys, TraceEvent
 from .supervision.application import Application
@@ -243,7 +243,6 @@ __all__ = [
     "RegisteredType",
     "RemoteError",
     "RemoteName",
-    "Reply",
     "Request",
     "ResultLost",
     "Results",

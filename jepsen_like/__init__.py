@@ -12,6 +12,10 @@
 operations of clients and their results, in Jepsen's format.
 """
 
+import sys
+
+from quorate.aliases import install_in_harness
+
 from .checkers import (
     Holding,
     Interval,
@@ -117,3 +121,5 @@ __all__ = [
     "shrink_run",
     "simulate",
 ]
+
+install_in_harness(sys.modules[__name__])

@@ -93,7 +93,6 @@ from quorate.core import (
     Ref,
     RemoteError,
     RemoteName,
-    Reply,
     ResultLost,
     Results,
     Runtime,
@@ -167,6 +166,7 @@ from quorate.registry import (
     only_one,
 )
 
+from . import aliases as _aliases
 from .client import SyncClient, SyncRef, connect
 from .loop import run
 from .members import Member
@@ -301,7 +301,6 @@ __all__ = [
     "RegistryError",
     "RemoteError",
     "RemoteName",
-    "Reply",
     "ResultLost",
     "Results",
     "Ring",
@@ -360,3 +359,5 @@ __all__ = [
     "sim_test",
     "sometimes",
 ]
+
+_aliases.install()

@@ -92,7 +92,8 @@ def source_page(file: Path) -> str:
 def with_docstrings(reference: str) -> str:
     """Replace each list of names by their docstrings. Public names that no list has come last."""
     listed = re.findall(r"^- `quorate\.([\w.]+)`", reference, re.MULTILINE)
-    public = [(name, getattr(quorate, name)) for name in quorate.__all__ if name not in listed]
+    current = [name for name in quorate.__all__ if name in vars(quorate)]  # without the deprecated ones
+    public = [(name, getattr(quorate, name)) for name in current if name not in listed]
     rest = [
         f"- `quorate.{name}`\n"
         for name, value in public

@@ -24,7 +24,6 @@ blocks the whole node, so use `asyncio.to_thread` in it.
 """
 
 import inspect
-import warnings
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, TypeVar
@@ -103,11 +102,6 @@ class GenServer:
         Raises `RuntimeError` if the server is not handling a call or cast. A reply to a cast is discarded.
         """
         return self._quorate_cell.caller_of_current_call()
-
-    def asker(self) -> From[Any]:
-        """Deprecated alias of `caller`, kept for one release."""
-        warnings.warn("GenServer.asker() is now called caller()", DeprecationWarning, stacklevel=2)
-        return self.caller()
 
     def reply(self, caller: From[T], value: T) -> None:
         """Reply now to a call that another method received, or to the current one. Only the first reply counts."""

@@ -112,10 +112,6 @@ class CallerError(BaseException):
         self.error = error
 
 
-Reply = CallerError
-"""Deprecated alias of `CallerError`, kept for one release."""
-
-
 def raises(*kinds: type[Exception]) -> Callable[[F], F]:
     """Declare exceptions that a method raises for its caller. They end the call, but not the server.
 

@@ -20,7 +20,7 @@ LINK = "docs/errors.md#noquorum"
 
 def test_the_page_has_one_entry_for_each_public_error() -> None:
     modules = (quorate, core, consensus, registry, jepsen_like)
-    public = {name: getattr(module, name) for module in modules for name in module.__all__}
+    public = {name: vars(module).get(name) for module in modules for name in module.__all__}
     errors = {name for name, one in public.items() if isinstance(one, type) and issubclass(one, Exception)}
     errors -= {"QuorateError", "CallRejected"}  # no caller gets the latter
     assert sorted(ENTRIES) == sorted(errors | {"Removed"})

@@ -19,7 +19,6 @@ from quorate.core import (
     ProcessNode,
     Ref,
     RemoteError,
-    Reply,
     raises,
 )
 from tests.core.conftest import Play
@@ -426,23 +425,3 @@ def test_a_class_that_takes_a_name_every_server_needs_is_refused() -> None:
         class Wrong(GenServer):
             def reply(self) -> int:  # type: ignore[override]
                 return 1
-
-
-def test_the_names_of_before_work_for_one_release(play: Play) -> None:
-    class Old(GenServer):
-        def ask(self) -> str:
-            with pytest.deprecated_call():
-                caller: From[str] = self.asker()
-            self.reply(caller, "answered")
-            return caller.later()
-
-        def fail(self) -> None:
-            raise Reply(KeyError("as before"))
-
-    async def main(node: ProcessNode, world: World) -> None:
-        ref = await node.start(Old)
-        assert await ref.call(Old.ask) == "answered"
-        with pytest.raises(KeyError, match="as before"):
-            await ref.call(Old.fail)
-
-    play.one(main)
