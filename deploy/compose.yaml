@@ -1,6 +1,8 @@
 # Three voters and two members on one machine. Set a secret first: export QUORATE_COOKIE=$(openssl rand -hex 32)
 #   docker compose -f deploy/compose.yaml up --build --detach
 #   docker compose -f deploy/compose.yaml exec a quorate members --node a:9101
+# After the first start, keep nodes that lose their volumes from founding an empty cluster:
+#   echo QUORATE_JOIN_ONLY=true >> deploy/.env && docker compose -f deploy/compose.yaml up --detach
 #   deploy/kill.sh          # kills one container after the other
 name: quorate
 
@@ -10,6 +12,7 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   environment:
     QUORATE_COOKIE: ${QUORATE_COOKIE:?set it to the secret of the cluster}
+    QUORATE_JOIN_ONLY: ${QUORATE_JOIN_ONLY:-false}
   restart: always
   stop_grace_period: 60s
 

@@ -6,7 +6,7 @@ others. A node that is alone and has no data directory keeps its store in memory
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
 from typing import Literal
@@ -82,6 +82,7 @@ def store_setup(
     cluster: Sequence[str],
     has_directory: bool,
     discovers: bool,
+    join_only: bool = False,
 ) -> StoreSetup:
     """What these arguments of a node mean together. Raises `ConfigError`."""
     plan, contacts = _planned(name, voters, listed_nodes("cluster", cluster))
@@ -111,12 +112,18 @@ def store_setup(
         )
     if keeps_log and NodeName.parse(name, own=True).port == 0:
         raise ConfigError(f"{name} has a data directory, so it needs a fixed port: app@host:port")
-    if finds and keeps_log and not contacts:
+    if not isinstance(join_only, bool):
+        raise ConfigError(f"join_only must be True or False, not {join_only!r}")
+    if join_only and not keeps_log and not joins:
+        raise ConfigError(
+            f"{name} is only to join a cluster, but has none to join: use cluster= (on the command line: --cluster)"
+        )
+    if finds and keeps_log and not contacts and not join_only:
         raise ConfigError(
             f"{name} finds other nodes by discovery, and keeps the log: use cluster= or voters= to name the nodes that found "
             "the cluster (on the command line: --cluster or --voters)"
         )
-    return StoreSetup(engine, plan, contacts, keeps_log, joins)
+    return StoreSetup(engine, replace(plan, join_only=join_only), contacts, keeps_log, joins)
 
 
 def chosen_engine(store: str, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
@@ -253,7 +260,7 @@ async def open_store(
             data_dir=data_dir,
             clock=runtime.clock,
             entropy=runtime.entropy,
-            transport=_Wire(node, links, contacts),
+            transport=_Wire(node, links, contacts, keeps_log=True),
             config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, REPLICATED[engine]),
         )
     elif setup.joins:
@@ -262,7 +269,7 @@ async def open_store(
             creation=node.creation,
             clock=runtime.clock,
             entropy=runtime.entropy,
-            transport=_Wire(node, links, ()),
+            transport=_Wire(node, links, (), keeps_log=False),
             timing=timing,
             contacts=contacts,
             engine=engine,
@@ -297,7 +304,8 @@ def _warn_of_lost_vote(name: str, store: Store) -> None:
     if name in store.status().voters:
         log.warning(
             "%s is a voter of its cluster, but was started without a data directory, so it cannot vote, and the cluster "
-            "tolerates one failure less. Start it with its data directory, or with an empty one if that is lost",
+            "tolerates one failure less. Start it with its data directory. If that is lost, an empty one gets the log "
+            "from the other voters, but not the states that were parked on this node",
             name,
         )
 
@@ -319,8 +327,9 @@ class _Wire:
     directory, it soon hears that the cluster exists, and does not found another one.
     """
 
-    def __init__(self, node: ProcessNode, links: Links, contacts: Sequence[str]) -> None:
+    def __init__(self, node: ProcessNode, links: Links, contacts: Sequence[str], *, keeps_log: bool) -> None:
         self._node = node
+        self._keeps_log = keeps_log
         self._links = links
         self._contacts = frozenset(contacts)
         self._kept: set[str] = set()
@@ -342,6 +351,8 @@ class _Wire:
 
     def keep_linked(self, nodes: Collection[str]) -> None:
         kept, self._kept = self._kept, set(nodes) - {self._node.name}
+        if self._keeps_log:  # a member may only be guessing
+            self._links.set_replicas(nodes)
         for name in sorted(self._kept - kept):
             try:
                 self._links.connect(name, user="store")

@@ -22,6 +22,7 @@ from quorate.consensus import (
     MESSAGE_LIMIT_BYTES,
     SNAPSHOT_AFTER_BYTES,
     DataDir,
+    LogCorrupt,
     MemberStore,
     NoQuorum,
     RaftStore,
@@ -32,6 +33,7 @@ from quorate.consensus import (
 )
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.etcd.address import EtcdAddress
+from quorate.consensus.storage.set_aside import cluster_left, set_aside_if_decided
 from quorate.core import (
     AdminClient,
     Application,
@@ -95,6 +97,7 @@ from .operations import inspection
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, until_available, what_is_missing
 from .presets import Preset, times_of
+from .rejoining import SecondCluster, heal
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
 from .watchdog.keeper import WatchdogKeeper, require_watchable
@@ -118,6 +121,8 @@ class Node(ProcessNode):
       with a data directory, and replaces one that is drained or lost for good.
     * `cluster`: nodes of the cluster to join, one or more. Those that are named here found it if it does not exist yet.
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
+    * `join_only`: never found a cluster. With an empty data directory, the node waits for its cluster, however long that is out of
+      reach. Set it on all nodes after the cluster's first start.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
       memory.
     * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
@@ -151,7 +156,8 @@ class Node(ProcessNode):
     * `runtime`: the clock, network, disk and random numbers, for tests.
 
     Raises `ConfigError` for invalid arguments. Opening the node raises `LinkError` (for example, the port is in use),
-    `DataDirError` (in use, corrupt, of another node or a newer version) or `ApplicationFailed`.
+    `DataDirError` (in use, corrupt, of another node or a newer version) or `ApplicationFailed`. If only the log is corrupt, and a
+    majority of the voters answers, the node sets it aside and opens.
     """
 
     listed: ClassVar[bool] = True
@@ -188,6 +194,7 @@ class Node(ProcessNode):
         snapshot_after_bytes: int = SNAPSHOT_AFTER_BYTES,
         tune_gc: bool = True,
         runtime: Runtime | None = None,
+        join_only: bool = False,
     ) -> None:
         self._cookie = keys_of(cookie)
         self._tls = checked_tls(tls)
@@ -209,6 +216,7 @@ class Node(ProcessNode):
             cluster=cluster,
             has_directory=self._has_directory,
             discovers=discovery is not None,
+            join_only=join_only,
         )
         self._counts_voters = isinstance(voters, int)
         try:
@@ -266,6 +274,7 @@ class Node(ProcessNode):
         self._singletons: Singletons | None = None
         self._layer: Links | None = None
         self._outage: Outage | None = None
+        self._second_cluster: SecondCluster | None = None
         self._started = False
         self._failed: Exception | None = None
         self._failure: asyncio.Event | None = None
@@ -467,11 +476,19 @@ class Node(ProcessNode):
         """Wait until this node has failed, and return the error. The caller should then close the node.
 
         A node fails if its disk fails or does not respond for 30 s, or if an application that it requires stops
-        (`ApplicationFailed`).
+        (`ApplicationFailed`). It also fails if its cluster was founded by mistake: see `yielded`.
         """
         await self._part(self._failure).wait()
         assert self._failed is not None
         return self._failed
+
+    @property
+    def yielded(self) -> bool:
+        """Whether this node has failed because it was part of a second cluster, and has met the older one.
+
+        After `close`, a new `Node` with the same arguments joins the older cluster.
+        """
+        return self._second_cluster is not None and self._second_cluster.yielded
 
     async def _open(self) -> None:
         runtime = self.runtime
@@ -485,6 +502,7 @@ class Node(ProcessNode):
                 token=runtime.entropy.token,
                 now_ms=self.creation,
             )
+            self._data_dir = await set_aside_if_decided(self._data_dir, runtime.entropy.token)
             self.creation = self._data_dir.creation
         self._layer = Links(
             runtime,
@@ -501,17 +519,20 @@ class Node(ProcessNode):
             on_demand=self._hidden or (not self._setup.keeps_log and self._setup.joins),
             policy=self._topology,
         )
+        if self._data_dir is not None:
+            self._layer.set_left(cluster_left(self._data_dir))
         self.attach(self._layer)
         await super().open()
         self._topology.here = replace(self._topology.here, name=self.name)  # with the port
         if self._in_clear:
             warn_of_clear_text(self.name, self._link_config.listen_host)
-        self._store = await open_store(
-            self, self._layer, self._data_dir, self._setup, self._timing, self._snapshot_after_bytes
-        )
+        self._store = await self._open_store(self._layer)
         replicas = self._store.replicas if isinstance(self._store, MemberStore) else tuple
         self._topology.start(self._layer, Members(self._store, self.kernel.codec), replicas)
         self._store.subscribe_failure(self._has_failed)
+        if isinstance(self._store, StoreClient):
+            self._second_cluster = SecondCluster(self.name, self._store, self._data_dir)
+            self._layer.on_other_cluster = self._second_cluster.met
         if self._watched and isinstance(self._store, StoreClient):
             self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, self._tls, runtime.clock)
         if self._weight:
@@ -546,6 +567,14 @@ class Node(ProcessNode):
             self._singletons.begin()
         self._started = True
 
+    async def _open_store(self, links: Links) -> AnyStore:
+        setup, timing = self._setup, self._timing
+        try:
+            return await open_store(self, links, self._data_dir, setup, timing, self._snapshot_after_bytes)
+        except LogCorrupt as damage:
+            self._data_dir = await heal(damage, self, links, self._part(self._data_dir), setup, timing)
+        return await open_store(self, links, self._data_dir, setup, timing, self._snapshot_after_bytes)
+
     def _database_on(self, disk: Disk) -> Database:
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
         return replica.open_file(disk.describe(replica.FILE))
@@ -565,6 +594,8 @@ class Node(ProcessNode):
 
     async def _shut(self) -> None:
         self._operations.close()
+        if self._second_cluster is not None:
+            await self._second_cluster.close()
         if self._outage is not None:
             self._outage.stop()
         if self._singletons is not None:

@@ -38,7 +38,7 @@ def what_is_missing(
         last = "" if why is None else f" ({why})"
         return f"etcd at {', '.join(store.status().voters)} has not given this node a session{last}"
     voters = store.status().voters or contacts
-    if why is not None and not voters:
+    if why is not None and (not voters or (not store.status().voters and {*voters} == {node})):
         return why
     missing = [name for name in voters if name != node and name not in linked]
     leader = store.status().leader

@@ -7,6 +7,7 @@
     log-end      what is known of the log's last segment (`log_end.py`)
     log/         segments (`wal.py`)
     snapshots/   (`snapshots.py`)
+    set-aside*   logs that the node no longer uses (`set_aside.py`)
     states.db    the replica of `states="voters"` (`registry/states/replica.py`)
 
 The identity determines the node's `creation`. Each opening makes a new one durable before anything else happens, so no

@@ -37,7 +37,8 @@ _PREAMBLE_MAGIC = b"quorlog\n"
 PREAMBLE_BYTES = _PREAMBLE.size
 
 ADVICE = (
-    "Nothing was changed. Move the directory away, and keep it. If a majority of the voters is intact, start the node with "
+    "Nothing was changed. A node heals a damaged log itself if a majority of the voters answers at its start, so start them "
+    "first. Move the directory away only if that does not help, and keep it. If a majority of the voters is intact, start the node with "
     "an empty one: the leader fills it, and the node votes again. That loses the states that were parked on this node, unless "
     "you copy parked/ into the new directory first. Replace one directory at a time. Never restore an old copy: it lacks what "
     "the node has promised since. Without such a majority, as in a cluster of one node, empty directories lose all "

@@ -29,6 +29,8 @@ class Ident:
     cluster whose store the sender has a part in (b"": none yet), and `led` says whether it knows a leader there. A
     `temporary` node has a random port, and does not come back under this name. An `on_demand` node links with others only
     while it needs them, and they do not dial it again. The `description` is for the peer's `LinkPolicy`.
+    A dialer `claims` a peer of another cluster if its own cluster has a replica of the store under that peer's name.
+    `left` is the id of a cluster that the sender has given up for its present one.
     """
 
     name: str
@@ -45,6 +47,8 @@ class Ident:
     temporary: bool = False
     on_demand: bool = False
     description: bytes = b""
+    claims: bool = False
+    left: bytes = b""
 
     def encode(self) -> bytes:
         """Return the message as bytes."""
@@ -64,6 +68,8 @@ class Ident:
                 "temporary": self.temporary,
                 "on_demand": self.on_demand,
                 "description": self.description,
+                **({"claims": True} if self.claims else {}),
+                **({"left": self.left} if self.left else {}),
             }
         )
 
@@ -88,6 +94,8 @@ class Ident:
             temporary=value.get("temporary") is True,
             on_demand=value.get("on_demand") is True,
             description=found if isinstance(found := value.get("description"), bytes) else b"",
+            claims=value.get("claims") is True,
+            left=found if isinstance(found := value.get("left"), bytes) else b"",
         )
 
 

@@ -10,8 +10,9 @@ are dialled only because there is something to send are forgotten as soon as the
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Container, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import Context
+from dataclasses import replace
 from itertools import islice
 
 from quorate.core.authentication.explanations import connect_error, handshake_error, other_cluster
@@ -472,6 +473,11 @@ class Dialer:
         up = False
         try:
             control, ident = await self._reach(target, Lane.CONTROL, lanes)
+            if self._endpoint.led and self._endpoint.belongs_elsewhere(ident.cluster):
+                with suppress(LinkError):  # the peer refuses, but learns that this cluster runs
+                    await control.opened(
+                        replace(self._endpoint.ident(), claims=ident.name in self._endpoint.replicas)
+                    )
             entry = self._commit(target, ident, lanes)
             if entry is None:
                 return False

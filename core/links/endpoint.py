@@ -30,6 +30,8 @@ class Endpoint:
     features: frozenset[str] = frozenset()
     cluster: bytes = b""  # see `Ident`
     led: bool = False
+    left: bytes = b""
+    replicas: frozenset[str] = frozenset()  # the nodes that keep the store of that cluster
     temporary: bool = False
     on_demand: bool = False
     description: bytes = b""
@@ -64,6 +66,7 @@ class Endpoint:
             lost=lost,
             cluster=self.cluster,
             led=self.led,
+            left=self.left,
             temporary=self.temporary,
             on_demand=self.on_demand,
             description=self.description,

@@ -11,7 +11,7 @@ The listener is called on the event loop. For each link it gets `link_up`, any n
 import asyncio
 import errno
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Protocol
@@ -155,6 +155,8 @@ class Links:
         self._discovering: asyncio.Task[None] | None = None
         self.discovery_problem = ""
         """Why the last query of the discovery failed; empty if it did not."""
+        self.on_other_cluster: Callable[[Ident], None] = lambda peer: None
+        """Called whenever a node of another cluster has identified itself. No link with it is made."""
         self._seeds = dict(map(parse_seed, seeds))
         for address, expected in self._seeds.items():
             self._dialing.add(address, expected, wanted=True)
@@ -356,6 +358,14 @@ class Links:
             if self._endpoint.belongs_elsewhere(link.peer.cluster):
                 self.evict(link.peer.name, f"{link.peer.name} belongs to another cluster")
 
+    def set_replicas(self, names: Iterable[str]) -> None:
+        """Which nodes keep the store of this node's cluster. One that runs in another cluster is told when it is dialled."""
+        self._endpoint.replicas = frozenset(names)
+
+    def set_left(self, cluster: bytes) -> None:
+        """The id of a cluster that this node has given up. The nodes that are still in it are told in the handshake."""
+        self._endpoint.left = cluster
+
     def set_led(self, led: bool) -> None:
         """Whether this node's cluster has a leader. Nodes of other clusters are told when they dial."""
         self._endpoint.led = led
@@ -378,6 +388,7 @@ class Links:
         if self._stopping:
             return Refusal.DRAINING
         if self._endpoint.belongs_elsewhere(ident.cluster):
+            self._notify("on_other_cluster", self.on_other_cluster, ident)
             return Refusal.OTHER_CLUSTER
         if ident.name in self._unwanted:
             return Refusal.UNWANTED

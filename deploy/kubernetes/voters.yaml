@@ -1,5 +1,7 @@
 # Three voters with a volume each. Make the secret first:
 #   kubectl create secret generic quorate --from-literal=cookie=$(openssl rand -hex 32)
+# After the first start, keep pods that lose their volumes from founding an empty cluster. Each reads this at its next start:
+#   kubectl create configmap quorate --from-literal=join-only=true
 apiVersion: v1
 kind: Service
 metadata:
@@ -53,6 +55,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: QUORATE_COOKIE
               valueFrom: {secretKeyRef: {name: quorate, key: cookie}}
+            - name: QUORATE_JOIN_ONLY
+              valueFrom: {configMapKeyRef: {name: quorate, key: join-only, optional: true}}
             - {name: QUORATE_NODE, value: "127.0.0.1:9101"}
           ports:
             - {name: quorate, containerPort: 9101}

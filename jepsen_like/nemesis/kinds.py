@@ -386,7 +386,7 @@ _DISKS = (
     Kind(
         "rot-log",
         "rot",
-        "a node is killed, and a synced byte of its log is corrupted: it may have to stay down",
+        "a node is killed, and a synced byte of its log is corrupted: it heals, or stays down",
         "{nodes} killed, a byte of its log corrupted",
         shortest=0.2,
         longest=0.6,

@@ -465,15 +465,19 @@ class SimDisk:
             directory = entry
 
     def rename(self, source: str, target: str) -> None:
-        """Implement the port. Raises `ValueError` across directories, because callers sync only one of them."""
+        """Implement the port. A move to another directory is atomic, and durable immediately if that directory is."""
         self.require_alive()
         directory, name = self._parent(source)
         target_directory, target_name = self._parent(target)
-        if directory is not target_directory:
-            raise ValueError(f"{source!r} and {target!r} are not in the same directory")
         if name not in directory.seen:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), source)
-        directory.change(_NameChange(target_name, directory.seen[name], name))
+        if directory is target_directory:
+            directory.change(_NameChange(target_name, directory.seen[name], name))
+            return
+        target_directory.change(_NameChange(target_name, directory.seen[name]))
+        directory.change(_NameChange(name, None))
+        for changed in (directory, target_directory):  # as a journal does, with all changes before it
+            changed.durable, changed.dirty = dict(changed.seen), []
 
     def remove(self, path: str) -> None:
         self.require_alive()

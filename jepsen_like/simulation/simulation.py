@@ -528,7 +528,10 @@ class Simulation:
         return SimNode(group, self.full(name), cookie=COOKIE, runtime=runtime, **settings)
 
     async def _run(self, machine: Machine, boot: Boot) -> None:
-        """Run the program of a node's process: open the node, and close it if it fails."""
+        """Run the program of a node's process: open the node, and close it if it fails.
+
+        Like `quorate node`, it starts again after it has left a second cluster.
+        """
         try:
             await boot.node.open()
         except Exception as error:  # noqa: BLE001 -- a program would print it and exit
@@ -543,7 +546,7 @@ class Simulation:
         failure = await boot.node.failed()
         boot.ready = False
         await boot.node.close()
-        self._exit(machine, boot, "failed", failure)
+        self._exit(machine, boot, "stopped" if boot.node.yielded else "failed", failure)
 
     def _exit(self, machine: Machine, boot: Boot, kind: EventKind, error: Exception) -> None:
         """End the process. The process calls this itself, as its last step."""
@@ -554,6 +557,8 @@ class Simulation:
                 self.network.kill(machine.host)
                 machine.disk = machine.disk.kill(clock=self.clock)
                 self._tell(kind, machine.name, str(error))
+                if kind == "stopped":
+                    self.restart(machine.name)
 
         self.loop.call_soon(gone, context=self.network.world)
 

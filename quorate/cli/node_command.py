@@ -2,7 +2,8 @@
 
 After SIGTERM or `quorate drain`, the node hands everything over to the other nodes and exits with code 0. A second
 SIGTERM makes it exit without waiting for that. After Ctrl-C, it exits immediately with code 130, and its singletons
-start elsewhere from their last checkpoint. The node's events are printed on stdout, one per line.
+start elsewhere from their last checkpoint. The node's events are printed on stdout, one per line. A node that has left a
+second cluster is started again in the same process, and joins the older one.
 """
 
 import asyncio
@@ -62,6 +63,7 @@ class NodeOptions:
     watchdog: bool = False
     drain_s: float = DRAIN_S
     json: bool = False
+    join_only: bool = False
 
 
 class Orders:
@@ -105,8 +107,20 @@ async def serve(options: NodeOptions) -> int:
 
     Raises `ConfigError`, `DataDirError`, `ApplicationFailed`, `CommandFailed` (the port is in use, the disk has failed).
     """
+    node = _node(options)
+    orders = Orders()
+    with orders.from_signals():
+        while True:
+            async with _metrics(node, options.metrics, per_singleton=options.metrics_per_singleton):
+                code = await _Serving(node, options, orders).run()
+            if not node.yielded or orders.drain.is_set():
+                return code
+            node = _node(options)
+
+
+def _node(options: NodeOptions) -> Node:
     cookie = options.credentials.cookie()
-    node = Node(
+    return Node(
         options.name,
         cookie=cookie,
         tls=options.credentials.tls(),
@@ -129,11 +143,8 @@ async def serve(options: NodeOptions) -> int:
         listen_host=options.listen_host,
         preset=options.preset,
         watchdog=options.watchdog,
+        join_only=options.join_only,
     )
-    orders = Orders()
-    with orders.from_signals():
-        async with _metrics(node, options.metrics, per_singleton=options.metrics_per_singleton):
-            return await _Serving(node, options, orders).run()
 
 
 @contextlib.asynccontextmanager
@@ -201,13 +212,21 @@ class _Serving:
             raise CommandFailed(str(error)) from error
         if opened:  # otherwise it has cleaned up itself
             try:
-                await self._work()
+                failure = await self._work()
             finally:
                 await self._node.close()
+            if failure is not None and not self._node.yielded:
+                raise CommandFailed(f"the node has failed: {failure}")
+            if failure is not None and not self._orders.drain.is_set():
+                self._events.tell(
+                    "rejoining", "has left a second cluster: starting again, to join the older one"
+                )
+                return DONE
         self._events.tell("stopped", "stopped")
         return INTERRUPTED if self._orders.interrupted else DONE
 
-    async def _work(self) -> None:
+    async def _work(self) -> Exception | None:
+        """Report events until the node is drained or has failed. Returns the failure."""
         node, orders, events = self._node, self._orders, self._events
         store = node.store.status()
         if store.engine == "memory":
@@ -239,8 +258,7 @@ class _Serving:
             for subscription in subscriptions:
                 subscription.cancel()
             failing.cancel()
-        if failing.done() and not failing.cancelled():
-            raise CommandFailed(f"the node has failed: {failing.result()}")
+        return failing.result() if failing.done() and not failing.cancelled() else None
 
     async def _drain(self) -> None:
         if self._orders.stop.is_set():

@@ -239,6 +239,10 @@ class StoreClient(ABC):
             known.set_result(None)
         await asyncio.shield(self._closing)  # if the caller is cancelled, the closing continues
 
+    def stop(self, error: StoreStopped) -> None:
+        """Fail with this error. The session is lost immediately. The store must still be closed."""
+        self._fail(error)
+
     def abandon(self) -> None:
         """Stop in the middle of everything, as a killed process does: nothing more is sent, reported or written."""
         self._watches.clear()

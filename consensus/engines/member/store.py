@@ -330,7 +330,9 @@ class MemberStore(StoreClient):
     def _fail(self, error: Exception) -> None:
         if self._stopped is not None:
             return
-        if not isinstance(error, StoreStopped):
+        if isinstance(error, StoreStopped):
+            log.error("%s", error)
+        else:
             log.error("%s: the store has stopped", self._name, exc_info=error)
             error = StoreStopped(
                 f"this node's store has stopped because of an internal error ({error!r}). Report it, and restart the node"

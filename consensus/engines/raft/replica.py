@@ -329,7 +329,8 @@ class Replica:
                     f"the cluster has lost writes that this node has seen committed: the leader {leader} has other "
                     "entries in their place. Either an old copy of a data directory was restored, or a disk did not "
                     "keep synced data. This node's store has stopped. Its data directory may be the only one that has "
-                    "those writes. Keep a copy of it, and start the node with an empty one"
+                    "those writes. Move it away, and keep it. With an empty one, the node joins again, without those writes and "
+                    "without the states that were parked on it"
                 )
             )
 

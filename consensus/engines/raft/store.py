@@ -139,6 +139,8 @@ class RaftStore(StoreClient):
             timing.election_s,
             timing.session_ttl_s,
         )
+        if self._voters.rejoins:
+            transport.joined(data_dir.cluster_id)
         self._leadership_transfer = LeadershipTransfer(name, self._replica, clock, timing.election_s)
         self._tick()
 
@@ -534,7 +536,9 @@ class RaftStore(StoreClient):
                 DiskFailed(
                     f"{disk.describe()} was deleted while this node was using it. The log of this node is lost, so the "
                     "node no longer takes part in the cluster. Find out what deletes the directory, then restart the "
-                    "node. It begins with an empty one, and votes again when a majority of the voters has agreed"
+                    "node. It begins with an empty one, and votes again when a majority of the voters has agreed. The states "
+                    "that were parked on this node are lost. If it was the only voter, so are all names and states: restore "
+                    "a backup"
                 )
             )
             return

@@ -26,6 +26,7 @@ class VoterPlan:
     * `size`: how many voters the cluster should have. If it has more, it keeps them.
     * `only`: no other nodes become voters by themselves. Empty: any may.
     * `replace_after_s`: a voter that nobody has reached for this long is replaced. A voter in `only` never is.
+    * `join_only`: this node takes no part in founding a cluster, even if it is among the `founders`.
     """
 
     founders: frozenset[str] = frozenset()
@@ -33,6 +34,7 @@ class VoterPlan:
     only: frozenset[str] = frozenset()
     replace_after_s: float = REPLACE_AFTER_S
     contacts: frozenset[str] = frozenset()
+    join_only: bool = False
 
     @classmethod
     def listed(cls, names: Iterable[str]) -> "VoterPlan":

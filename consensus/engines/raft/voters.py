@@ -7,10 +7,10 @@ configuration in the log says so. There are three ways into the configuration:
 * **A new cluster** is founded by the first of its founders (by name). It asks all of them whether their logs are empty.
   All are needed, this one time, because a missing one could be the one that has the log. A founder that is linked to a
   running cluster joins that one: its own directory may be lost, and others may vote by now. So founders wait a moment for
-  nodes that dial them. Otherwise, the first one asks the others to join a cluster with a new random id. Each writes that
+  nodes that dial them. Otherwise, the first one asks the others to join a cluster with a new id (`origin.py`). Each writes that
   id to disk before it agrees, and from then on accepts no Raft message of another cluster. So if a founder dies and its
   successor founds a cluster again, the two cannot both get a majority. A founder without a log forgets the id only for a
-  cluster that has a majority of its voters.
+  cluster that has a majority of its voters. A node that only joins, or has set a log aside, takes no part in this.
 * **A replaced directory** of a voter is admitted by the leader, in place of the one that was lost, with the agreement of
   a majority of all voters. The leader then sends it the log.
 * **Any other node** becomes a learner as soon as the leader hears from it. `voter_policy.py` decides when it votes.
@@ -37,7 +37,9 @@ from quorate.consensus.engines.client.protocol import (
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.raft import Configuration, NodeId, ProposalRefused
 from quorate.consensus.storage import DataDir
+from quorate.consensus.storage.set_aside import was_set_aside
 
+from .origin import founded_again, new_cluster_id
 from .replica import Replica
 from .voter_policy import VoterChange, VoterPlan, VoterPolicy
 
@@ -74,7 +76,9 @@ class VoterAdmission:
         self._data_dir = data_dir
         self._dir_id = data_dir.dir_id
         self._plan = plan
-        self._founders = tuple(sorted(plan.founders))
+        self.rejoins = bool(data_dir.cluster_id) and was_set_aside(data_dir.disk)
+        """Whether this node has set a log aside. It then belongs to its cluster even before it has a new log."""
+        self._founders = () if plan.join_only or self.rejoins else tuple(sorted(plan.founders))
         self._fellows = [founder for founder in self._founders if founder != name]
         self._replica = replica
         self._send = send
@@ -134,8 +138,8 @@ class VoterAdmission:
     def _to_ask(self) -> list[str]:
         """The nodes that may know the voters: those that this node knows, and some other linked ones in each round."""
         members = {*self._replica.raft.configuration.members, *self._known_voters}
-        known = {*map(name_of, members), *self._fellows, *self._plan.contacts} - {self._name}
-        if not self._founders and not self._data_dir.cluster_id:
+        known = {*map(name_of, members), *self._plan.founders, *self._plan.contacts} - {self._name}
+        if not self._plan.founders and not self._data_dir.cluster_id:
             return sorted(known)  # it is to join the cluster of its contacts, and no other
         strangers = sorted(set(self._linked()) - known - {self._name})
         self._round += 1
@@ -211,6 +215,15 @@ class VoterAdmission:
                 return
             self._join(proposal, lambda: self._answer(peer, question))
             return
+        if proposal and self._plan.founders and not self._founders and not self._begun():
+            self._warn(
+                peer,
+                "%s wants to found a cluster, but %s only joins one that exists. If this is the first start of the "
+                "cluster, start its founders with empty directories and without join_only (--join-only). That cluster "
+                "has none of the names and states of an earlier one",
+                peer,
+                self._name,
+            )
         if question.cluster_id in (b"", self._data_dir.cluster_id):
             self._maybe_admit(peer, question)
         voters = tuple(sorted(self._replica.raft.configuration.voters))
@@ -238,7 +251,7 @@ class VoterAdmission:
         """This node has agreed to found a cluster, but has no log. Forget that if most voters of another one have answered."""
         voters = set(map(name_of, answer.voters))
         there = {peer for peer, known in self._answered.items() if known.cluster_id == answer.cluster_id}
-        if 2 * len(voters & there) > len(voters):
+        if 2 * len(voters & there) > len(voters) and not self.rejoins:
             self._join(b"", lambda: None)
 
     def _check_own_vote(self, answer: KnownVoters) -> None:
@@ -302,6 +315,11 @@ class VoterAdmission:
                 "the cluster knows it with another data directory, and a majority of the voters has not admitted the "
                 "new one yet"
             )
+        if not members.voters and self._plan.founders and self._plan.join_only and not self._known_voters:
+            return (
+                "it has not found its cluster, and founds none because of join_only (--join-only). The first start of a "
+                "cluster has to be without that"
+            )
         if not members.voters and not self._founders:
             return "no node of the cluster that it is to join has admitted it yet"
         if not members.voters:
@@ -337,7 +355,7 @@ class VoterAdmission:
         if now < self._found_at or self._joining is not None or None in answers:
             return
         if not self._proposal:
-            self._proposal = self._token(ID_BYTES)
+            self._proposal = new_cluster_id(self._name, self._data_dir.creation, self._token(ID_BYTES))
             self._next_at = 0.0  # ask again, now with the proposal
         elif all(answer is not None and answer.cluster_id == self._proposal for answer in answers):
             if self._data_dir.cluster_id == self._proposal:
@@ -354,8 +372,9 @@ class VoterAdmission:
         log.info("%s: no voter has a log yet, so this node founds a new cluster", self._name)
         if len(directories) == 1 < self._plan.size:
             log.warning(
-                "%s founds a new cluster. If it has lost its data directory, stop it, and start it again with the name of "
-                "another node of its cluster",
+                "%s founds a new cluster, which has no names and no states. If it has only lost its data directory, it gives "
+                "that cluster up when the nodes of the old one reach it. After the first start, use join_only=True (on the "
+                "command line: --join-only)",
                 self._name,
             )
         if len(directories) % 2 == 0:
@@ -399,21 +418,32 @@ class VoterAdmission:
         """Stop this store if it votes alone, while nodes that it was told to join have a leader in another cluster.
 
         This happens if each of them was started alone before. They would have the same names, with different owners. A
-        cluster with several voters only refuses links with such a node.
+        cluster with several voters only refuses links with such a node. So does one whose own node has founded the other
+        cluster, because that is the one that has to end.
         """
         if len(self._replica.raft.configuration.voters) > 1:
             return
         clusters: dict[bytes, list[str]] = {}
         for name, cluster_id in sorted(self._elsewhere().items()):
-            clusters.setdefault(cluster_id, []).append(name)
+            if not self._is_second(cluster_id):
+                clusters.setdefault(cluster_id, []).append(name)
         if clusters:
             found = "; ".join([self._name, *map(", ".join, clusters.values())])
             self._replica.fail(
                 StoreStopped(
                     f"the configured nodes run separate clusters, each with names of its own: {found}. Choose the cluster "
-                    "whose names you need, and restart only the nodes of the others with new data directories"
+                    "whose names you need, and restart only the nodes of the others with new data directories. Keep the old "
+                    "ones: the names and states in them are not carried over"
                 )
             )
+
+    def _is_second(self, cluster_id: bytes) -> bool:
+        """Whether a node of this cluster has founded that one, later."""
+        own, replicas = self._data_dir.cluster_id, self.replicas()
+        return any(
+            founded_again(name, cluster_id, own, replica=name in replicas)
+            for name in replicas | self._plan.contacts
+        )
 
     def _check_voters(self, now: float) -> None:
         raft = self._replica.raft
@@ -446,7 +476,7 @@ class VoterAdmission:
         self._warn(
             (peer, other),
             "the data directories of %s and %s belong to different clusters. If one of them is left from an earlier "
-            "cluster, restart its node with a new directory, and keep the old one",
+            "cluster, restart its node with a new directory. Keep the old one: its names and states are not carried over",
             self._name,
             peer,
         )

@@ -6,7 +6,7 @@ instead. If a node exits, or refuses to start, and no fault explains it, that is
 
 A majority of the data directories always contains everything. Another directory may be corrupted or lost only if the
 damaged ones remain a minority; those that the other nodes have filled again do not count. A node with a corrupted disk
-is not expected to come back.
+heals itself only if a majority answers in time, so it counts as damaged for the rest of the run.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -2,6 +2,7 @@
 
 from typing import ClassVar
 
+from quorate.consensus.storage.set_aside import next_folder
 from quorate.jepsen_like.simulation import Simulation
 from quorate.jepsen_like.simulation.disk import SimDisk
 
@@ -242,11 +243,11 @@ class SlowProcessor(FaultInjector):
 
 
 class Rot(FaultInjector):
-    """Kills a process, corrupts a synced byte on its disk, and starts it. It refuses to start, or does not need the
-    byte.
+    """Kills a process, corrupts a synced byte on its disk, and starts it. It sets its log aside and joins again,
+    refuses to start because no majority answers, or does not need the byte.
 
     In a log, the byte is in the older half of the durable data, so that newer records prove that it had been synced
-    (`consensus/storage/segments.py`). So the node must refuse to start.
+    (`consensus/storage/segments.py`). So the node must not use that log.
     """
 
     needs: ClassVar[str] = "disk"
@@ -279,6 +280,7 @@ class Rot(FaultInjector):
             size_bytes //= 2
         offset = min(size_bytes - 1, int(max(0.0, self.fault.amount) * size_bytes))
         disk.flip(path, offset, 1 << offset % 8)
+        self._aside = next_folder(disk)
         self._what = f"byte {offset} of {path}"
         self._told = False
         self.possible = True
@@ -291,6 +293,9 @@ class Rot(FaultInjector):
         if name in self.context.lost:
             self._told, self.evidence = True, 1
             self.detail = f"{name} refused to start, because {self._what} was corrupted"
+        elif self.sim.ready(name) and self.sim.disk(name).exists(self._aside):
+            self._told, self.evidence = True, 1
+            self.detail = f"{name} set its log aside, because {self._what} was corrupted"
         elif self.sim.ready(name):
             self._told, self.evidence = True, 1
             self.detail = f"{name} started without needing {self._what}"

@@ -62,7 +62,8 @@ class AttachedCluster(RealCluster):
         if first is not None:
             raise ConfigError(
                 f"the cluster has the data of an earlier run of {first}, which {self.spec.workload} would take for "
-                f"errors: start the cluster with empty data directories (the key {ATTACHED.decode()} marks it)"
+                f"errors: start the cluster with empty data directories (the key {ATTACHED.decode()} marks it). "
+                "That loses all its singletons and states"
             )
 
     async def _undo(self) -> None:

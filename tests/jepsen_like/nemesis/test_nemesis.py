@@ -78,15 +78,13 @@ def test_each_kind_bites_and_is_undone(kind: str) -> None:
         assert record.kind == kind and record.evidence > 0 and record.detail
         assert record.until_ns is not None and record.until_ns - record.from_ns >= 2_000_000_000
         assert not nemesis.skipped and not nemesis.findings
-        sound = [name for name in sim.names if name not in nemesis.lost]
-        assert nemesis.lost == (set(record.nodes) if kind == "rot-log" else set())
-        for name in sound:
+        assert not nemesis.lost
+        for name in sim.names:
             await sim.up(name)
-        if not nemesis.lost:
-            assert state_of_faults(sim) == before, "before heal_all: each fault undoes what it did"
-        await syncs_succeed(sim, sound)
+        assert state_of_faults(sim) == before, "before heal_all: each fault undoes what it did"
+        await syncs_succeed(sim, list(sim.names))
         await nemesis.heal_all()
-        assert all(sim.ready(name) for name in sound)
+        assert all(sim.ready(name) for name in sim.names)
 
     on_a_cluster(body, spares=2 * (KINDS[kind].group == "voter"))
 
@@ -99,7 +97,7 @@ def test_a_snapshot_that_rots_is_found_at_the_next_start() -> None:
         await nemesis.run()
         (record,) = nemesis.records
         assert record.nodes == ("n2",) and record.evidence == 1
-        assert "n2 refused to start" in record.detail or "started without needing" in record.detail
+        assert "n2 set its log aside" in record.detail or "started without needing" in record.detail
         await nemesis.heal_all()
         assert not nemesis.findings
 
@@ -411,14 +409,26 @@ def test_disks_rot_on_a_minority_at_most_and_the_others_go_on() -> None:
         nemesis = Nemesis(sim, [*plan, Fault(6.0, "crash-all-out-of-order", 1.0)])
         await nemesis.run()
         await nemesis.heal_all()
-        assert nemesis.lost == {"n1", "n2"}
-        assert [record.evidence for record in nemesis.records] == [1, 1, 3]
+        assert [name for name in sim.names if sim.disk(name).exists("set-aside-1")] == ["n1", "n2"]
+        assert [record.evidence for record in nemesis.records] == [1, 1, 5]
         assert len(nemesis.skipped) == 3 and not nemesis.findings
-        assert [sim.running(name) for name in sim.names] == [False, False, True, True, True]
+        assert all(map(sim.running, sim.names))
         value = await sim.start("n3", sim.node("n3").store.get(b"load/n3"))
         assert value is not None
 
     on_a_cluster(body)
+
+
+def test_a_node_whose_disk_rots_while_it_is_cut_off_is_lost() -> None:
+    async def body(sim: Simulation) -> None:
+        sim.isolate("n2")
+        nemesis = Nemesis(sim, [Fault(0.0, "rot-log", 8.0, ("n2",), 0.5)])
+        await nemesis.run()
+        await nemesis.heal_all()
+        assert nemesis.lost == {"n2"} and not nemesis.findings
+        assert "n2 refused to start" in nemesis.records[0].detail
+
+    on_a_cluster(body, nodes=3)
 
 
 def test_no_disk_rots_on_a_node_that_others_are_to_dial_in_vain() -> None:
@@ -439,8 +449,7 @@ def test_a_node_that_does_not_come_back_is_named() -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(sim, [], heal_s=5.0)
         sim.kill("n2")
-        path = "log/0000000000000001.log"
-        sim.disk("n2").flip(path, len(sim.disk("n2").durable_content(path)) // 3)
+        sim.disk("n2").flip("identity", 20)
         with pytest.raises(StillDown, match="n2 did not come back within 5 s") as caught:
             await nemesis.heal_all()
         assert caught.value.nodes == ("n2",)

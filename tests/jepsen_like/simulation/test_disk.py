@@ -119,12 +119,12 @@ def test_it_does_what_the_real_disk_does(kind: str, tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_rename_stays_within_its_directory() -> None:
+def test_a_file_that_was_moved_to_another_directory_has_one_name_after_a_crash() -> None:
     disk = SimDisk()
     disk.make_dir("a")
     write(disk, "x", b"1")
-    with pytest.raises(ValueError, match="same directory"):
-        disk.rename("x", "a/x")
+    disk.rename("x", "a/x")
+    assert disk.crash(SeededEntropy(1), out_of_order=True).files() == ["a/x"]
 
 
 # Loss of power
