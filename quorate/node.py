@@ -57,7 +57,7 @@ from quorate.core import (
     Timer,
     timeout,
 )
-from quorate.core.authentication.cookie import Cookie, keys_of
+from quorate.core.authentication.cookie import Cookie, keys_of, report_exposure
 from quorate.core.authentication.tls import TLSArgument, checked_tls
 from quorate.core.runtime.collector import COLLECTOR, COLLECTOR_S
 from quorate.core.runtime.real import real_runtime
@@ -114,7 +114,8 @@ class Node(ProcessNode):
 
     * `name`: `app@host:port`, the node's name in the cluster and the address where it listens. Without a port, a node that
       has no data directory listens on any free one, and `Node.name` has it when the node is open.
-    * `cookie`: the secret that all nodes of the cluster share, at least 16 characters. A list of two while it is rotated.
+    * `cookie`: the secret that all nodes of the cluster share; under 16 characters, it is logged as guessable.
+      A list of two while it is rotated.
     * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
@@ -524,6 +525,9 @@ class Node(ProcessNode):
         self.attach(self._layer)
         await super().open()
         self._topology.here = replace(self._topology.here, name=self.name)  # with the port
+        report_exposure(
+            self._cookie, self.name, self._link_config.listen_host or NodeName.parse(self.name).host
+        )
         if self._in_clear:
             warn_of_clear_text(self.name, self._link_config.listen_host)
         self._store = await self._open_store(self._layer)
