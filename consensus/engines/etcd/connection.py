@@ -50,7 +50,13 @@ _NOT_SENT = (
     "dns resolution",
 )
 _TOO_LARGE = ("request is too large", "message larger than max", "too many operations")
-_LOGIN_AGAIN = ("invalid auth token", "user name is empty", "auth revision in the request is old")
+_LOGIN_AGAIN = (
+    "invalid auth token",
+    "user name is empty",
+    # A JWT from before a change of users or roles. The second text is the server's internal one for the same error.
+    "revision of auth store is old",
+    "revision in header is old",
+)
 
 
 ORIGIN: Final = b"cluster/origin"

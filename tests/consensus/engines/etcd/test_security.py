@@ -86,3 +86,38 @@ def test_a_store_behind_tls_and_a_password(tmp_path: Path) -> None:
             await store.close()
 
     run(main())
+
+
+def test_a_store_logs_in_again_when_a_change_of_users_has_outdated_its_token(tmp_path: Path) -> None:
+    openssl(tmp_path, "genrsa", "-out", "private.pem", "2048")
+    openssl(tmp_path, "rsa", "-in", "private.pem", "-pubout", "-out", "public.pem")
+    tokens = f"jwt,pub-key={tmp_path}/public.pem,priv-key={tmp_path}/private.pem,sign-method=RS256,ttl=1h"
+
+    async def main() -> None:
+        async with Members(tmp_path / "data", 1, "--auth-token", tokens, "--bcrypt-cost", "4") as members:
+            await add_users(EtcdAddress.parse(members.address))
+            ann, root = (
+                EtcdAddress.parse(members.address.replace("//", f"//{user}:s3cret@"))
+                for user in ("ann", "root")
+            )
+            store = EtcdStore(
+                holder=Holder("n", 1),
+                address=ann,
+                clock=RealClock(),
+                entropy=SeededEntropy(),
+                timing=Timing.lan(),
+            )
+            operator = Connection(root, RealClock(), 5.0)
+            try:
+                assert (await store.txn([], [Put(b"k", b"1")], timeout_s=30)).succeeded
+                request = rpc.AuthUserAddRequest(name="bob", password="s3cret")
+                await operator.write(
+                    lambda channel: rpc.AuthStub(channel).UserAdd, request, RealClock().monotonic() + 20
+                )
+                assert (await store.txn([], [Put(b"k", b"2")], timeout_s=30)).succeeded
+                assert [item.value for item in await store.range(b"")] == [b"2"]
+            finally:
+                await operator.close()
+                await store.close()
+
+    run(main())
