@@ -7,9 +7,15 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.servers import require_in_ci
+
 settings.register_profile("quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("quorate")
 gc.set_threshold(20_000)  # by default, thousands of collected tests are examined again and again
+
+
+def pytest_configure() -> None:
+    require_in_ci()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -2,11 +2,9 @@
 
 import asyncio
 import os
-import shutil
-import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from uuid import uuid4
 
@@ -15,6 +13,7 @@ import pytest
 from quorate import ConfigError, Fence, Name, Node, StaleFence, StateStore
 from quorate.registry import state_store
 from quorate.registry.states.coordination import CoordinationStates
+from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
 
@@ -22,27 +21,9 @@ from .support import states_of, voter
 from .test_durable import Job, Jobs
 
 
-@contextmanager
-def serving(command: list[str], ready: str, user: str | None) -> Iterator[None]:
-    pipe = subprocess.PIPE
-    with subprocess.Popen(
-        command, stdout=pipe, stderr=subprocess.STDOUT, text=True, user=user, cwd="/"
-    ) as server:
-        try:
-            assert server.stdout is not None and any(ready in line.lower() for line in server.stdout)
-            yield
-        finally:
-            server.terminate()
-
-
-def program(name: str) -> str:
-    places = [os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
-    return shutil.which(name, path=os.pathsep.join(places)) or pytest.skip(f"{name} is not installed")
-
-
 @pytest.fixture(scope="module", params=["coordination", "voters", "sqlite", "redis", "postgres"])
 def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
-    with tempfile.TemporaryDirectory() as folder:
+    with servers.folder() as folder:
         if request.param == "coordination":
             yield None
         elif request.param == "voters":
@@ -50,29 +31,11 @@ def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
         elif request.param == "sqlite":
             yield f"sqlite://{folder}/states.db"
         elif request.param == "redis":
-            port = free_port()
-            command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", folder]
-            with serving(command, "ready to accept", None):
-                yield f"redis://127.0.0.1:{port}"
+            with servers.redis(folder, free_port()) as url:
+                yield url
         else:
-            initdb, user = program("initdb"), "nobody" if os.getuid() == 0 else None  # it refuses root
-            if user is not None:
-                shutil.chown(folder, user)
-            arguments = [initdb, "--no-sync", "--auth=trust", "--username=test", folder]
-            subprocess.run(arguments, check=True, capture_output=True, user=user, cwd="/")
-            command = [
-                program("postgres"),
-                "-D",
-                folder,
-                "-k",
-                folder,
-                "-h",
-                "",
-                "-c",
-                "log_min_messages=log",
-            ]
-            with serving(command, "ready to accept", user):
-                yield f"postgresql://test@/postgres?host={folder}"
+            with servers.postgres(folder) as url:
+                yield url
 
 
 @asynccontextmanager

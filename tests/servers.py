@@ -1,0 +1,85 @@
+"""Real PostgreSQL and Redis servers in temporary folders, and the programs that tests of real servers need."""
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+REQUIRED = ("initdb", "postgres", "redis-server", "etcd", "openssl")
+POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
+
+
+def find(name):
+    """The path of a program, or None. Debian keeps those of PostgreSQL off the path."""
+    places = [*os.get_exec_path(), *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
+    return shutil.which(name, path=os.pathsep.join(places))
+
+
+def program(name):
+    return find(name) or pytest.skip(f"{name} is not installed")
+
+
+def require_in_ci():
+    """Elsewhere, a test is skipped if its server is missing. With CI=true, the whole run fails instead."""
+    if os.environ.get("CI") == "true" and (missing := [name for name in REQUIRED if not find(name)]):
+        raise pytest.UsageError(
+            f"with CI=true, the tests need {', '.join(missing)}. Run .ci/install, or unset CI to skip their tests"
+        )
+
+
+@contextmanager
+def folder():
+    """A temporary folder that PostgreSQL's user can reach, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory() as name:
+        if POSTGRES_USER is not None:
+            shutil.chown(name, POSTGRES_USER)
+        yield Path(name)
+
+
+@contextmanager
+def _serving(command, ready, stop, user=None):
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, user=user, cwd="/"
+    ) as server:
+        reader = threading.Thread(target=server.stdout.read)  # a full pipe would stop the server
+        try:
+            said = ""
+            while ready not in said.lower():
+                line = server.stdout.readline()
+                assert line, f"{command[0]} has ended:\n{said}"
+                said += line
+            reader.start()
+            yield server
+        finally:
+            server.send_signal(stop)
+            if reader.is_alive():
+                reader.join()
+
+
+def run_postgres_program(name, *arguments):
+    subprocess.run([program(name), *arguments], check=True, capture_output=True, user=POSTGRES_USER, cwd="/")
+
+
+@contextmanager
+def postgres(sockets, data=None):
+    """Runs a server with its socket in the folder `sockets`, and yields its address. Without `data`, it is a new one."""
+    if data is None:
+        data = sockets / "data"
+        run_postgres_program("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", data)
+    command = [program("postgres"), "-D", data, "-k", sockets, "-h", "", "-c", "fsync=off"]
+    with _serving(command, "ready to accept", signal.SIGQUIT, POSTGRES_USER):
+        yield f"postgresql://test@/postgres?host={sockets}"
+
+
+@contextmanager
+def redis(data, port, *options):
+    """Runs a server, and yields its address. It is killed at the end, so it writes no last snapshot."""
+    command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", data, *options]
+    with _serving(command, "ready to accept", signal.SIGKILL):
+        yield f"redis://127.0.0.1:{port}"
