@@ -17,7 +17,18 @@ from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
 from .options import DEFAULTS, At, Credentials, Json, split, tags_of, with_credentials
-from .singletons import cordon, ensure, move, pause, remove, resume, singletons, uncordon, unpin
+from .singletons import (
+    accept_states,
+    cordon,
+    ensure,
+    move,
+    pause,
+    remove,
+    resume,
+    singletons,
+    uncordon,
+    unpin,
+)
 
 app = typer.Typer(
     name="quorate",
@@ -44,6 +55,7 @@ for command in (
     pause,
     resume,
     remove,
+    accept_states,
     cordon,
     uncordon,
 ):

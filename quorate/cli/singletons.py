@@ -1,4 +1,4 @@
-"""The commands that list, start, move and stop singletons, and those that cordon a node."""
+"""The commands that list, start, move and stop singletons, accept their state store, and cordon a node."""
 
 from typing import Annotated
 
@@ -9,6 +9,7 @@ from .failures import CommandFailed
 from .options import DEFAULTS, At, Credentials, Json, split, tags_of
 
 ANSWER_S = 90.0  # a removed singleton may take 70 s to stop
+ACCEPT_S = 600.0  # each singleton and partition takes two writes
 
 Singleton = Annotated[str, typer.Argument(help="A singleton.")]
 
@@ -110,6 +111,20 @@ def remove(
         raise CommandFailed("nothing was removed")
     _change("remove", name, at, credentials)
     _say(json, {"name": name, "removed": True}, f"{name} was removed, and has stopped")
+
+
+def accept_states(
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    at: At = None,
+    credentials: Credentials = DEFAULTS,
+    json: Json = False,
+) -> None:
+    """Take a node's state store over for its cluster, and go on with whatever states it has."""
+    question = "Lock any other cluster out of the state store, and treat states that it lacks as empty?"
+    if not yes and not _confirms(question):
+        raise CommandFailed("nothing was changed")
+    node = connect.ask(at, "accept_states", credentials=credentials, timeout_s=ACCEPT_S)
+    _say(json, {"node": node, "accepted": True}, f"the cluster now uses the state store of {node} as it is")
 
 
 def cordon(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:

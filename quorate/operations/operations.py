@@ -50,6 +50,7 @@ class Operations:
         node.admin.add("ensure", self._ensure)
         node.admin.add("move", self._move)
         node.admin.add("change_singleton", self._change_singleton)
+        node.admin.add("accept_states", self._accept_states)
         node.admin.add("cordon", self._cordon)
         node.admin.add("drain", self._drain)
         node.admin.add("died", self._died)
@@ -182,6 +183,10 @@ class Operations:
     async def _change_singleton(self, args: Any) -> object:
         await self._parts.singletons.change(*args)
         return None
+
+    async def _accept_states(self, _: Any) -> object:
+        await self._parts.singletons.accept_state_store()
+        return self._node.name
 
     async def _cordon(self, cordoned: Any) -> object:
         self._parts.singletons.cordoned = cordoned
