@@ -9,8 +9,8 @@ QuorateError
     └── SingletonError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
         ├── DoesNotStart    the singleton fails at each start: fix the cause given in the message
-        ├── StateUnavailable    the state store does not reply, or does not have the state: see the message
-        ├── StaleFence      the state store has a later owner; nothing was stored
+        ├── StateUnavailable    the state store does not reply, lacks the state, or is another cluster's: see the message
+        ├── StaleFence      the state store has a later owner, or has lost writes; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
 
 A call through `Node.named` whose outcome is unknown raises `OwnerTimeout`, `OwnerUnreachable` or `OwnerExited`. Each is an
@@ -116,7 +116,7 @@ class StateUnavailable(SingletonError):
 
 
 class StaleFence(SingletonError):
-    """The state store has refused a write, because it has a higher fence, or has lost its data. Nothing was stored."""
+    """The state store has refused a write, because it has a higher fence, or has lost earlier writes. Nothing was stored."""
 
 
 class SingletonConflict(SingletonError):

@@ -4,24 +4,35 @@ Operations run one at a time, in the order of their calls, each in a task that b
 succeeds or the ownership ends, even if its caller is gone. So while the ownership lasts, a read never meets a write in doubt.
 
 Before its first operation, an owner raises the fence in the store. After that, no late write of an earlier owner takes effect.
+That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
+
+* A database must still have the last write that it has confirmed, at each read and each write. Otherwise the claim ends.
+* A state can be changed only under the claim under which it was loaded. The next load begins another claim.
+
+The coordination store gets the fence of a recent write, so that the next owner notices a loss too.
 """
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from math import inf
 from typing import Any, Generic, TypeVar
 
-from quorate.consensus import Get, KeyValue, Put, Store, unchanged
-from quorate.core import Clock, Subject, TooLarge, pack, sleep, timeout, unpack
+from quorate.consensus import Get, Put, Store, StoreError, present, unchanged
+from quorate.core import Clock, Subject, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 
+from .checked import Adapted, CheckedStore
 from .coordination import CoordinationStates
 from .port import Changes, Fence, StateStore
+from .records import Stored
+from .tenancy import Tenancy
+from .voters import VoterStates
 
 log = logging.getLogger("quorate.registry")
 
@@ -31,25 +42,17 @@ ATTEMPT_S = 10.0
 LOAD_S = 3.0  # for which a state that cannot be loaded is asked for again, before the start fails
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 2.0
 REPORT_S = 10.0  # between two warnings of a node about its state store
+MARK_S = 10.0  # between two records of an owner's last write in the coordination store
+RECENT = 20  # writes whose keys an owner remembers, to say what was lost
 FINAL = (ClaimLost, StaleFence, StateUnavailable, TooLarge)  # errors that another attempt would raise again
 
 
-@dataclass(frozen=True, slots=True)
-class Stored:
-    """Says that a singleton or partition has stored something. `store` is the name of the state store, once it has used one.
+@dataclass(slots=True)
+class Loaded:
+    """The token of a load, for `Owned.save`: the number of its claim. A state that was read without a claim has its `parts`."""
 
-    The record outlives a removed singleton, until its states and reminders are deleted.
-    """
-
-    era: int = 0
-    store: str = ""
-
-    def encode(self) -> bytes:
-        return pack([self.era, self.store])
-
-    @classmethod
-    def decode(cls, item: KeyValue | None) -> "Stored":
-        return cls() if item is None else cls(*unpack(item.value)[:2])
+    claim: int
+    parts: dict[bytes, bytes] | None = None
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -58,7 +61,10 @@ def reminders_of(name: bytes) -> bytes:
 
 
 class Stores:
-    """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None."""
+    """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None.
+
+    There is a `tenancy` if the states are in a database outside the cluster.
+    """
 
     def __init__(
         self,
@@ -74,6 +80,10 @@ class Stores:
         self.task = task
         self.reminders = CoordinationStates(store, groups)
         self.states: StateStore = states or self.reminders
+        self.tenancy: Tenancy | None = None
+        if states is not None and not isinstance(states, VoterStates):
+            self.states = database = states if isinstance(states, CheckedStore) else Adapted(states)
+            self.tenancy = Tenancy(database, store, clock, task)
         self._report_at = -inf
 
     def has_reminders(self, name: bytes) -> bool:
@@ -83,6 +93,8 @@ class Stores:
     async def delete(self, name: bytes, stored: Stored, revision: int) -> None:
         """Delete what a removed singleton has stored. All its fences are below `revision`. Raises what the stores raise."""
         if stored.store:
+            if self.tenancy is not None:
+                await self.tenancy.require(name)
             # The coordination store forgets the era of a deleted owner, so the next one may have a lower era.
             last = await self.states.fence(name) if self.states is self.reminders else None
             await self.states.delete(name, Fence(stored.era if last is None else last.era, revision, 0))
@@ -131,63 +143,176 @@ class Owned:
         self._writes = 0
         self._record = stores.store.peek(STORED + name).value
         self._in_use = stores.store.peek(IN_USE + name).value
-        self._has_states = False  # the fence in the state store is raised
+        self._claims = 0
+        self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
+        self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
+        self._marking = False
         self._error: Exception | None = None  # of the last attempt
 
     # States
 
-    def load(self, key: bytes) -> Pending[tuple[int, dict[bytes, bytes]]]:
-        """Read a state, and the era for its changes. The result also raises `StateUnavailable` and `StaleFence`."""
+    def load(self, key: bytes) -> Pending[tuple[Any, dict[bytes, bytes]]]:
+        """Read a state, and a token for its changes. The result also raises `StateUnavailable` and `StaleFence`."""
 
-        return self.run(partial(self._load, key), patience_s=LOAD_S)
+        async def attempt() -> tuple[Loaded, dict[bytes, bytes]]:
+            tenancy = self._stores.tenancy
+            if tenancy is not None and await tenancy.is_visitor():
+                return await self._visit(tenancy.database, key)
+            return await self._load(key)
+
+        return self.run(attempt, patience_s=LOAD_S)
 
     def erase(self, key: bytes) -> Pending[None]:
         """Delete a state."""
 
         async def attempt() -> None:
-            era, parts = await self._load(key)
-            await self.save(key, era, dict.fromkeys(parts))
+            token, parts = await self._load(key)
+            await self.save(key, token, dict.fromkeys(parts))
 
         return self.run(attempt)
 
-    async def _load(self, key: bytes) -> tuple[int, dict[bytes, bytes]]:
-        states, seen = self._stores.states, self._stores.store.peek(STORED + self.name).value
-        if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
-            self._record, self._has_states = seen, False  # see `Sweeper.accept_state_store`
-        while True:
-            if not self._has_states:
-                await self._claim_states()
-            parts = await states.load(self.name, key)
-            if parts or await states.fence(self.name) is not None:
-                return self._stored().era, parts
-            self._has_states = False  # the database was emptied
-
-    async def save(self, key: bytes, era: int, changes: Changes) -> None:
-        """Change a state that was loaded. For use inside `run`."""
-        if Stored.decode(self._stores.store.peek(STORED + self.name).value).era > era:
+    async def save(self, key: bytes, token: Any, changes: Changes) -> None:
+        """Change a state that was loaded. For use inside `run`. After a `StaleFence`, the state has to be loaded again."""
+        if token.parts is not None:
+            again, parts = await self._load(key)
+            if parts != token.parts:
+                raise StaleFence(
+                    "another cluster has changed this state after it was loaded, so nothing was stored"
+                )
+            token.claim, token.parts = again.claim, None
+        stores, since = self._stores, self._confirmed
+        if since is None or token.claim != self._claims:
+            raise StaleFence(
+                f"the state store ({stores.states.name}) has lost writes, or was taken over or accepted, after this state had "
+                "been loaded, so nothing was stored"
+            )
+        if Stored.decode(stores.store.peek(STORED + self.name).value).era > since.era:
             raise StaleFence(
                 "a state store was accepted after this state had been loaded, so nothing was stored"
             )
-        await self._stores.states.save(self.name, key, self._fence(era), changes)
+        fence = self._fence(since.era)
+        if stores.tenancy is None:
+            await stores.states.save(self.name, key, fence, changes)
+        else:
+            await self._write(stores.tenancy.database, key, fence, changes, since)
+        self._confirmed = fence
 
-    async def _claim_states(self) -> None:
+    async def _write(
+        self, database: CheckedStore, key: bytes, fence: Fence, changes: Changes, since: Fence
+    ) -> None:
+        try:
+            await database.write(self.name, key, fence, changes, since)
+        except StaleFence:
+            last = await database.fence(self.name)
+            self._confirmed = None
+            if self._went_back(last, since):
+                raise StaleFence(
+                    f"the state store ({database.name}) has lost writes that it had confirmed, so nothing was stored. The "
+                    "state will be loaded again"
+                ) from None
+            raise
+        if self._recent is None:
+            self._recent = deque(maxlen=RECENT)
+        self._recent.append((fence, key))
+        if not self._marking:
+            self._marking = True
+            self._stores.task(self._keep_marking())
+
+    async def _load(self, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
+        stores, seen = self._stores, self._stores.store.peek(STORED + self.name).value
+        if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
+            self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
+        while True:
+            since = self._confirmed or await self._claim()
+            if stores.tenancy is None:
+                parts = await stores.states.load(self.name, key)
+                intact = bool(parts) or await stores.states.fence(self.name) is not None
+            else:
+                last, parts = await stores.tenancy.database.read(self.name, key)
+                # A fence of another ownership has ended the claim too.
+                intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
+            if intact:
+                return Loaded(self._claims), parts
+            self._confirmed = None
+
+    async def _visit(self, database: CheckedStore, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
+        """Read a state without raising its fence, which would lock out a cluster that still uses it."""
+        last, parts = await database.read(self.name, key)
+        if last is None:
+            return Loaded(0, parts), parts
+        if self._record is not None and self._in_use is None:  # it is the state of a removed singleton
+            return await self._load(key)
+        if not self._stored().store:  # so that a removal deletes the state
+            await self._write_record(Stored(last.era + 1, database.name, only_read=True))
+        return Loaded(0, parts), parts
+
+    async def _claim(self) -> Fence:
+        """Raise the fence in the state store, and return it."""
+        states, tenancy = self._stores.states, self._stores.tenancy
+        if tenancy is not None:
+            await tenancy.require(self.name)
         await self._delete_removed()
-        states = self._stores.states
         last, stored = await states.fence(self.name), self._stored()
-        first = not stored.store
+        first = not stored.store or stored.only_read
         if not first and (stored.store != states.name or last is None or last.era < stored.era):
             raise StateUnavailable(
-                f"its state was kept in {stored.store}, but the state store of this node ({states.name}) does not have it. Give "
-                "all nodes the same `states`. If the state was moved or is lost, call singletons.accept_state_store() on this node"
+                f"its state was kept in {stored.store}, but this node's store ({states.name}) does not have it. Give all nodes the "
+                "same `states`. If it was moved or is lost, run `quorate accept-states`"
             )
-        if first and last is not None:  # it may be that of an earlier cluster
-            era = last.era + (last > (last.era, self._ownership(), self._writes))
-            if era > stored.era:
-                await self._write_record(replace(stored, era=era))  # only the present owner can
-        await self.save(b"", self._stored().era, {})
-        if first:
-            await self._write_record(Stored(self._stored().era, states.name))
-        self._has_states = True
+        if not self._claims and self._in_use is not None and self._in_use.value:
+            self._went_back(last, Fence.parse(self._in_use.value.decode()))
+        era = stored.era
+        if last is not None and (first or tenancy is not None):  # it may be that of another cluster
+            era = max(era, last.era + (last > (last.era, self._ownership(), self._writes)))
+        if era > stored.era:
+            # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its
+            # era must not be ahead of that store.
+            await self._write_record(replace(stored, era=era) if first else stored)
+        await states.save(self.name, b"", fence := self._fence(era), {})
+        if first or era > stored.era:
+            await self._write_record(Stored(era, states.name))
+        self._claims, self._confirmed = self._claims + 1, fence
+        return fence
+
+    def _went_back(self, last: Fence | None, confirmed: Fence) -> bool:
+        """Whether a database whose fence is `last` has lost the write `confirmed`. Logs what is known of the loss."""
+        if last is not None and last >= confirmed:
+            return False
+        recent, self._recent = self._recent or (), None
+        lost = [key for fence, key in recent if last is None or fence > last]
+        if last is None:
+            what = "all stored states"
+        elif last[:2] == confirmed[:2] and len(lost) < len(recent):
+            what = f"the last {len(lost)} confirmed writes" if len(lost) > 1 else "the last confirmed write"
+        else:
+            what = (
+                f"the writes after number {last.write} under the fence {last.ownership}, at least up to number "
+                f"{confirmed.write} under the fence {confirmed.ownership},"
+            )
+        keys = ", ".join(f"{decode_name(key)!r:.100}" for key in dict.fromkeys(lost) if key)
+        log.error(
+            "the state store (%s) has gone back in time, as after a failover or a restore: it has lost %s of %r%s. %s",
+            self._stores.states.name,
+            what,
+            decode_name(self.name),
+            keys and f", with changes of {keys}",
+            "Nothing is loaded from it"
+            if last is None
+            else "The older state is loaded, and is used from now on",
+            extra=Subject(None, decode_name(self.name)).fields(),
+        )
+        return True
+
+    async def _keep_marking(self) -> None:
+        """Record the last change in the coordination store: immediately, and then at most once in `MARK_S`."""
+        stores, key, marked = self._stores, IN_USE + self.name, None
+        while self._recent and (fence := self._recent[-1][0]) != marked and self.lasts():
+            guard = [present(key), unchanged(OWNERS + self.name, self._ownership())]
+            with suppress(StoreError):
+                await stores.groups.txn(stores.store.session.id, guard, [Put(key, fence.text().encode())])
+                marked = fence
+            await sleep(stores.clock, MARK_S)
+        self._marking = False
 
     # Reminders
 

@@ -1,7 +1,8 @@
 """The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners.
 
 An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
-entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes.
+entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. One more owner,
+`b"cluster"`, has only a fence, which says which cluster uses the database.
 """
 
 from collections.abc import Mapping

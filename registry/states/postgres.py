@@ -1,13 +1,17 @@
 """States in PostgreSQL, in two tables that are created when they are first needed. Needs `quorate[postgres]`."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import asyncpg
 
+from .checked import LOWEST, CheckedStore, must_exist
 from .port import Changes, Fence, stale
+
+log = logging.getLogger("quorate.registry")
 
 CONNECTIONS = 10  # of one node, at most
 
@@ -21,10 +25,43 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
 );
 CREATE UNIQUE INDEX IF NOT EXISTS quorate_parts_index ON quorate_parts (sha256(owner), sha256(key), sha256(part));
 """
-ADD_FENCE = "INSERT INTO quorate_fences VALUES ($1, $2) ON CONFLICT DO NOTHING"
-RAISE_FENCE = (
-    "UPDATE quorate_fences SET fence = $2 WHERE sha256(owner) = sha256($1) AND fence <= $2 RETURNING true"
+# Logical replication needs primary keys, and an index of hashes cannot be one. So each table gets a column for that alone. Earlier
+# versions go on working, because it comes last and has a default.
+PRIMARY_KEY = "ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
+WITHOUT_IDENTITY = """
+SELECT relname FROM pg_class WHERE oid IN ('quorate_fences'::regclass, 'quorate_parts'::regclass) AND relreplident = 'd'
+AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisprimary)
+"""
+REWRITE_BYTES = 32 * 1024 * 1024  # of a table with its indexes; all writes wait while it is rewritten
+# One statement, so a paused node holds no lock. It locks in the order of a write. A table is not rewritten if it is large, or if
+# it may have subscribers, which would stop at an unknown column. Its whole rows identify it then.
+MIGRATION = f"""
+DO $$ DECLARE one name; BEGIN
+    SET LOCAL lock_timeout = '2s';
+    LOCK quorate_fences, quorate_parts;
+    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY}) LOOP
+        IF pg_total_relation_size(one::regclass) > {REWRITE_BYTES} OR pg_relation_size(one::regclass) > 0 AND EXISTS (
+            SELECT FROM pg_publication_tables WHERE tablename = one AND schemaname = ANY (current_schemas(false))
+        ) THEN
+            EXECUTE format('ALTER TABLE %I REPLICA IDENTITY FULL', one);
+        ELSE
+            EXECUTE format('ALTER TABLE %I {PRIMARY_KEY}', one);
+        END IF;
+    END LOOP;
+END $$
+"""
+WITH_FULL_IDENTITY = (
+    "SELECT relname FROM pg_class WHERE oid = ANY ($1::text[]::regclass[]) AND relreplident = 'f'"
 )
+ADD_FENCE = "INSERT INTO quorate_fences VALUES ($1, $2) ON CONFLICT DO NOTHING"
+RAISE_FENCE = """
+UPDATE quorate_fences SET fence = $2 WHERE sha256(owner) = sha256($1) AND fence BETWEEN $3 AND $2 RETURNING true
+"""
+# One statement has one snapshot, of one server. The row without a part has the fence.
+READ = """
+SELECT part, value FROM quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
+UNION ALL SELECT NULL, convert_to(fence, 'UTF8') FROM quorate_fences WHERE sha256(owner) = sha256($1)
+"""
 CHANGE = """
 WITH changes AS (SELECT * FROM unnest($3::bytea[], $4::bytea[]) AS given (part, value)),
 deleted AS (
@@ -38,7 +75,7 @@ ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = exc
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '3s'"
 
 
-class PostgresStates:
+class PostgresStates(CheckedStore):
     """A `StateStore`. `url` is as for libpq: `postgresql://user:password@host/database?search_path=schema`."""
 
     name = "postgres"
@@ -47,6 +84,7 @@ class PostgresStates:
         self._url = url
         self._pool: Any = None
         self._has_tables = False
+        self._migrated = False  # or it was tried
         self._connecting = asyncio.Lock()
 
     async def fence(self, owner: bytes) -> Fence | None:
@@ -56,17 +94,23 @@ class PostgresStates:
             )
         return None if text is None else Fence.parse(text)
 
-    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        query = "SELECT part, value FROM quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)"
+    async def fences(self) -> dict[bytes, Fence]:
         async with self._connection() as connection:
-            return dict(await connection.fetch(query, owner, key))
+            rows = await connection.fetch("SELECT owner, fence FROM quorate_fences")
+        return {owner: Fence.parse(text) for owner, text in rows}
 
-    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
-        async with self._fenced(owner, fence, known=bool(changes)) as connection:
+    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
+        async with self._connection() as connection:
+            parts = dict(await connection.fetch(READ, owner, key))
+        text = parts.pop(None, None)
+        return None if text is None else Fence.parse(text.decode()), parts
+
+    async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
+        async with self._fenced(owner, fence, since, known=must_exist(changes, since)) as connection:
             await connection.execute(CHANGE, owner, key, list(changes), list(changes.values()))
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
-        async with self._fenced(owner, fence, known=False) as connection:
+        async with self._fenced(owner, fence, LOWEST, known=False) as connection:
             await connection.execute("DELETE FROM quorate_parts WHERE sha256(owner) = sha256($1)", owner)
 
     async def close(self) -> None:
@@ -75,13 +119,13 @@ class PostgresStates:
             self._pool = None
 
     @asynccontextmanager
-    async def _fenced(self, owner: bytes, fence: Fence, *, known: bool) -> AsyncIterator[Any]:
+    async def _fenced(self, owner: bytes, fence: Fence, since: Fence, *, known: bool) -> AsyncIterator[Any]:
         """A transaction that has raised the fence."""
         async with self._connection() as connection:
             await connection.execute(BEGIN)
             if not known:
                 await connection.execute(ADD_FENCE, owner, fence.text())
-            if not await connection.fetchval(RAISE_FENCE, owner, fence.text()):
+            if not await connection.fetchval(RAISE_FENCE, owner, fence.text(), since.text()):
                 raise stale(self, fence)
             yield connection
             await connection.execute("COMMIT")
@@ -99,6 +143,10 @@ class PostgresStates:
                 if not self._has_tables:  # a role that may not create tables can use existing ones
                     if not await connection.fetchval("SELECT to_regclass('quorate_parts_index')"):
                         await connection.execute(SCHEMA)
+                        self._migrated = False
+                    if not self._migrated and (tables := await connection.fetch(WITHOUT_IDENTITY)):
+                        self._migrated = True
+                        await _add_primary_keys(connection, [name for (name,) in tables])
                     self._has_tables = True
                 yield connection
             except BaseException:
@@ -106,6 +154,23 @@ class PostgresStates:
                 with suppress(asyncpg.InterfaceError):  # it is closed already
                     connection.terminate()
                 raise
+
+
+async def _add_primary_keys(connection: Any, tables: list[str]) -> None:
+    """The store works without them, so a refusal is only logged."""
+    try:
+        await connection.execute(MIGRATION)
+    except asyncpg.PostgresError as error:
+        why = f"{error}. States work without it, but not with logical replication. The next start tries again"
+    else:
+        tables = [name for (name,) in await connection.fetch(WITH_FULL_IDENTITY, tables)]
+        why = "it is large or published. It has REPLICA IDENTITY FULL instead, with which replication works, but slowly"
+    for table in tables:
+        log.warning(
+            "the table %s did not get a primary key: %s. To add the key, which makes all writes wait, run as its owner: "
+            "ALTER TABLE %s %s, REPLICA IDENTITY DEFAULT",
+            *(table, why, table, PRIMARY_KEY),
+        )
 
 
 async def _as_it_is(connection: object) -> None:

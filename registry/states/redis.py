@@ -2,42 +2,79 @@
 
 A write is as durable as the server makes it: set `appendonly yes`, `appendfsync always` and `maxmemory-policy noeviction`.
 
-    quorate:{<owner>}:fence        the fence
-    quorate:{<owner>}:keys         a set: the names of the hashes
+    quorate:{<owner>}:fence        the fence; with a space behind it if the set has listed itself
+    quorate:{<owner>}:keys         a set: the names of the hashes, and its own name
     quorate:{<owner>}:parts:<key>  a hash: the parts of one state; owner and key are in hex
+
+Redis may evict any of these keys, so each vouches for the next. A missing hash is an empty state only if the set does not list
+it, and the set is whole. Earlier versions ignore the space, and write fences without it.
 """
 
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from redis.asyncio import BlockingConnectionPool, Redis
+from redis.exceptions import ResponseError
 
+from quorate.registry.errors import StateUnavailable
+
+from .checked import LOWEST, CheckedStore, must_exist
 from .port import Changes, Fence, stale
 
-CONNECTIONS = 10  # of one node, at most
+log = logging.getLogger("quorate.registry")
 
-CHECK_FENCE = """
-local last = redis.call('GET', KEYS[1])
-if last and last > ARGV[1] then return 0 end
+CONNECTIONS = 10  # of one node, at most
+PAGE = 1000  # parts or keys in one request
+DONE, STALE, LOST = 1, 0, -1
+
+# KEYS of all scripts: the fence, the set, and a hash.
+PRELUDE = f"""
+local stored = redis.call('GET', KEYS[1])
+local last = stored and string.sub(stored, 1, {len(LOWEST.text())})
+local vouched = stored ~= last
+local function lists(name) return redis.call('SISMEMBER', KEYS[2], name) == 1 end
+local function exists(name) return redis.call('EXISTS', name) == 1 end
+local function lost() return not exists(KEYS[3]) and (lists(KEYS[3]) or vouched and not lists(KEYS[2])) end
 """
-# ARGV: the fence, the number of parts to delete, these parts, and then parts with their values.
-SAVE = f"""{CHECK_FENCE}
-if not last and #ARGV > 2 then return 0 end
-redis.call('SET', KEYS[1], ARGV[1])
-local deleted = 2 + tonumber(ARGV[2])
-for i = 3, deleted do redis.call('HDEL', KEYS[3], ARGV[i]) end
+# ARGV: the cursor.
+READ = f"""{PRELUDE}
+if lost() then return {LOST} end
+return {{last or '', redis.call('HLEN', KEYS[3]), redis.call('HSCAN', KEYS[3], ARGV[1], 'COUNT', {PAGE})}}
+"""
+# ARGV: the fence, the lowest one that may be stored (empty: the owner may be new), the number of parts to delete, these parts,
+# and then parts with their values.
+WRITE = f"""{PRELUDE}
+if last and last > ARGV[1] or ARGV[2] ~= '' and (not last or last < ARGV[2]) then return {STALE} end
+if #ARGV > 3 and lost() then return {LOST} end
+if not vouched then redis.call('SADD', KEYS[2], KEYS[2]) end
+redis.call('SET', KEYS[1], ARGV[1] .. ' ')
+local deleted = 3 + tonumber(ARGV[3])
+for i = 4, deleted do redis.call('HDEL', KEYS[3], ARGV[i]) end
 for i = deleted + 1, #ARGV, 2 do redis.call('HSET', KEYS[3], ARGV[i], ARGV[i + 1]) end
-redis.call(redis.call('EXISTS', KEYS[3]) == 1 and 'SADD' or 'SREM', KEYS[2], KEYS[3])
-return 1
+if #ARGV > 3 then redis.call(exists(KEYS[3]) and 'SADD' or 'SREM', KEYS[2], KEYS[3]) end
+return {DONE}
 """
-DELETE = f"""{CHECK_FENCE}
+DELETE = f"""{PRELUDE}
+if last and last > ARGV[1] then return {STALE} end
 redis.call('SET', KEYS[1], ARGV[1])
 for _, hash in ipairs(redis.call('SMEMBERS', KEYS[2])) do redis.call('UNLINK', hash) end
-redis.call('UNLINK', KEYS[2])
-return 1
+redis.call('UNLINK', KEYS[2], KEYS[3])
+return {DONE}
+"""
+LIST_HASH = f"""{PRELUDE}
+if exists(KEYS[3]) then redis.call('SADD', KEYS[2], KEYS[3]) end
+"""
+FORGET_LOST = f"""{PRELUDE}
+for _, hash in ipairs(redis.call('SMEMBERS', KEYS[2])) do
+    if not exists(hash) then redis.call('SREM', KEYS[2], hash) end
+end
+redis.call('SADD', KEYS[2], KEYS[2])
 """
 
 
-class RedisStates:
+class RedisStates(CheckedStore):
     """A `StateStore`. `url` is `redis://:password@host:6379/0`, or `rediss://...` with TLS. Raises `ValueError`."""
 
     name = "redis"
@@ -45,30 +82,108 @@ class RedisStates:
     def __init__(self, url: str) -> None:
         self._pool = BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
         self._redis: Any = Redis(connection_pool=self._pool)
-        self._save = self._redis.register_script(SAVE)
+        self._read = self._redis.register_script(READ)
+        self._write = self._redis.register_script(WRITE)
         self._delete = self._redis.register_script(DELETE)
+        self._list_hash = self._redis.register_script(LIST_HASH)
+        self._forget_lost = self._redis.register_script(FORGET_LOST)
+        self._knows_policy = False
 
     async def fence(self, owner: bytes) -> Fence | None:
-        text = await self._redis.get(_keys(owner)[0])
-        return None if text is None else Fence.parse(text.decode())
+        async with self._server():
+            return _fence_in(await self._redis.get(_keys(owner)[0]))
 
-    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        return {part: value async for part, value in self._redis.hscan_iter(_keys(owner, key)[2], count=1000)}
+    async def fences(self) -> dict[bytes, Fence]:
+        async with self._server():
+            owners = [owner async for owner, _ in self._scan("fence")]
+            found: dict[bytes, Fence] = {}
+            for start in range(0, len(owners), PAGE):
+                some = owners[start : start + PAGE]
+                fences = map(_fence_in, await self._redis.mget([_keys(owner)[0] for owner in some]))
+                found.update((owner, fence) for owner, fence in zip(some, fences, strict=True) if fence)
+            return found
 
-    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
+        parts: dict[bytes, bytes] = {}
+        texts: set[bytes] = set()
+        cursor = b"0"
+        async with self._server():
+            while not texts or cursor != b"0":
+                if (page := await self._read(_keys(owner, key), [cursor])) == LOST:
+                    raise _lost()
+                text, count, (cursor, flat) = page
+                texts.add(text)
+                parts.update(zip(flat[::2], flat[1::2], strict=True))
+        if len(texts) > 1 or len(parts) != count:  # a cursor means nothing to another server
+            raise OSError("the state or the server has changed while the state was being read")
+        return _fence_in(texts.pop()), parts
+
+    async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         deleted = [part for part, value in changes.items() if value is None]
         written = [one for part, value in changes.items() if value is not None for one in (part, value)]
-        if not await self._save(_keys(owner, key), [fence.text(), len(deleted), *deleted, *written]):
-            raise stale(self, fence)
+        lowest = since.text() if must_exist(changes, since) else ""
+        async with self._server():
+            outcome = await self._write(
+                _keys(owner, key), [fence.text(), lowest, len(deleted), *deleted, *written]
+            )
+        if outcome != DONE:
+            raise _lost() if outcome == LOST else stale(self, fence)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
-        if not await self._delete(_keys(owner)[:2], [fence.text()]):
-            raise stale(self, fence)
+        async with self._server():
+            if await self._delete(_keys(owner), [fence.text()]) != DONE:
+                raise stale(self, fence)
+
+    async def accept_losses(self) -> None:
+        async with self._server():
+            async for owner, key in self._scan("parts:*"):
+                await self._list_hash(_keys(owner, bytes.fromhex(key)))
+            async for owner, _ in self._scan("fence"):
+                await self._forget_lost(_keys(owner))
 
     async def close(self) -> None:
         await self._pool.disconnect()
+
+    async def _scan(self, ending: str) -> AsyncIterator[tuple[bytes, str]]:
+        """For each key with this ending: its owner, and what follows its last colon."""
+        async for name in self._redis.scan_iter(match=f"quorate:{{*}}:{ending}", count=10 * PAGE):
+            _, owner, *_, last = name.decode().split(":")
+            yield bytes.fromhex(owner[1:-1]), last
+
+    @asynccontextmanager
+    async def _server(self) -> AsyncIterator[None]:
+        """After a refusal, new connections are made, because the address may lead to a new primary by now."""
+        try:
+            if not self._knows_policy:
+                await self._warn_of_eviction()
+            yield
+        except ResponseError:
+            await self._pool.disconnect(inuse_connections=False)
+            raise
+
+    async def _warn_of_eviction(self) -> None:
+        policy = ""
+        with suppress(ResponseError):  # the user may lack the permission
+            policy = (await self._redis.info("memory")).get("maxmemory_policy", "")
+        if policy.startswith("allkeys") and not self._knows_policy:
+            log.warning(
+                "Redis has the maxmemory-policy %s, so it deletes stored states when it is full. Set noeviction",
+                policy,
+            )
+        self._knows_policy = True
 
 
 def _keys(owner: bytes, key: bytes = b"") -> list[str]:
     head = f"quorate:{{{owner.hex()}}}"
     return [f"{head}:fence", f"{head}:keys", f"{head}:parts:{key.hex()}"]
+
+
+def _fence_in(text: bytes | None) -> Fence | None:
+    return Fence.parse(text.decode()) if text else None
+
+
+def _lost() -> StateUnavailable:
+    return StateUnavailable(
+        "Redis has lost this state or its index, probably by eviction; nothing was stored. Set maxmemory-policy noeviction. "
+        "To go on without it, run `quorate accept-states`"
+    )

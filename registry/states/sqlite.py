@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+from .checked import LOWEST, CheckedStore, must_exist
 from .port import Changes, Fence, stale
 
 T = TypeVar("T")
@@ -21,7 +22,9 @@ CREATE TABLE IF NOT EXISTS quorate_parts (
 );
 """
 ADD_FENCE = "INSERT OR IGNORE INTO quorate_fences VALUES (:owner, :fence)"
-RAISE_FENCE = "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence <= :fence"
+RAISE_FENCE = (
+    "UPDATE quorate_fences SET fence = :fence WHERE owner = :owner AND fence BETWEEN :since AND :fence"
+)
 DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)  # the last: another schema
 NOT_SYNCED = (
     sqlite3.SQLITE_IOERR_FSYNC,
@@ -110,7 +113,7 @@ class SqliteFile:
             self._database = None
 
 
-class SqliteStates:
+class SqliteStates(CheckedStore):
     """A `StateStore`."""
 
     name = "sqlite"
@@ -119,17 +122,25 @@ class SqliteStates:
         self._file = SqliteFile(path, SCHEMA)
 
     async def fence(self, owner: bytes) -> Fence | None:
-        query = "SELECT fence FROM quorate_fences WHERE owner = ?"
-        row = await self._file.run(lambda database: database.execute(query, (owner,)).fetchone())
-        return None if row is None else Fence.parse(row[0])
+        return await self._file.run(lambda database: _fence_of(database, owner))
 
-    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
-        return await self._file.run(lambda database: dict(database.execute(query, (owner, key))))
+    async def fences(self) -> dict[bytes, Fence]:
+        query = "SELECT owner, fence FROM quorate_fences"
+        return await self._file.run(
+            lambda database: {owner: Fence.parse(text) for owner, text in database.execute(query)}
+        )
 
-    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
+        def read(database: sqlite3.Connection) -> tuple[Fence | None, dict[bytes, bytes]]:
+            database.execute("BEGIN")
+            query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
+            return _fence_of(database, owner), dict(database.execute(query, (owner, key)))
+
+        return await self._file.run(read)
+
+    async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:
-            self._raise_fence(database, owner, fence, known=bool(changes))
+            self._raise_fence(database, owner, fence, since, known=must_exist(changes, since))
             database.executemany(
                 "DELETE FROM quorate_parts WHERE owner = ? AND key = ? AND part = ?",
                 [(owner, key, part) for part, value in changes.items() if value is None],
@@ -143,7 +154,7 @@ class SqliteStates:
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:
-            self._raise_fence(database, owner, fence)
+            self._raise_fence(database, owner, fence, LOWEST, known=False)
             database.execute("DELETE FROM quorate_parts WHERE owner = ?", (owner,))
 
         await self._file.run(write)
@@ -152,10 +163,15 @@ class SqliteStates:
         await self._file.close()
 
     def _raise_fence(
-        self, database: sqlite3.Connection, owner: bytes, fence: Fence, *, known: bool = False
+        self, database: sqlite3.Connection, owner: bytes, fence: Fence, since: Fence, *, known: bool
     ) -> None:
-        row = {"owner": owner, "fence": fence.text()}
+        row = {"owner": owner, "fence": fence.text(), "since": since.text()}
         if not known:
             database.execute(ADD_FENCE, row)
         if not database.execute(RAISE_FENCE, row).rowcount:
             raise stale(self, fence)
+
+
+def _fence_of(database: sqlite3.Connection, owner: bytes) -> Fence | None:
+    row = database.execute("SELECT fence FROM quorate_fences WHERE owner = ?", (owner,)).fetchone()
+    return None if row is None else Fence.parse(row[0])

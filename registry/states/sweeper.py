@@ -16,8 +16,9 @@ from quorate.registry.backlog import Backlog
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
 
-from .owned import ATTEMPT_S, Stored, Stores
+from .owned import ATTEMPT_S, Stores
 from .port import Fence
+from .records import Stored
 
 log = logging.getLogger("quorate.registry")
 
@@ -36,6 +37,8 @@ class Sweeper:
         self._watch: Watch | None = None
 
     def open(self) -> None:
+        if self._stores.tenancy is not None:
+            self._stores.tenancy.open()
         self._watch = self._store.watch(IN_USE, self._changed)
         Backlog(self._stores.clock).add(self._found, self._store.peek_range(STORED).value)
 
@@ -46,8 +49,10 @@ class Sweeper:
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
-        states, items = self._stores.states, await self._store.range(STORED)
-        for item in items:
+        states, tenancy = self._stores.states, self._stores.tenancy
+        if tenancy is not None:
+            await tenancy.take()
+        for item in await self._store.range(STORED):
             name, stored = item.key.removeprefix(STORED), Stored.decode(item)
             if not stored.store:
                 continue
@@ -57,6 +62,8 @@ class Sweeper:
             await self._store.txn([present(item.key)], [Put(item.key, Stored(era, states.name).encode())])
             with suppress(StaleFence):  # an owner has begun the era by now
                 await states.save(name, b"", Fence(era, 0, 0), {})
+        if tenancy is not None:  # only now, because no running owner can add to a lost state any more
+            await tenancy.database.accept_losses()
 
     def _changed(self, events: Sequence[Event]) -> None:
         for event in events:

@@ -1,7 +1,7 @@
 """A database for simulated nodes, and a cluster that uses it."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entit
 
 
 class Database:
-    """A `StateStore` in memory. While it is `down`, calls fail, but writes are kept, so that they can `arrive` late."""
+    """A `StateStore` in memory. While it is `down`, loads and writes fail, but writes are kept, so that they can `arrive` late."""
 
     name = "test"
 
@@ -29,7 +29,7 @@ class Database:
         self.written: list[Changes] = []
 
     async def fence(self, owner: bytes) -> Fence | None:
-        await self._reach()
+        await asyncio.sleep(0.001)
         return self.fences.get(owner)
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
@@ -55,6 +55,15 @@ class Database:
         while self.delayed:
             self._write(*self.delayed.pop())
 
+    def snapshot(self) -> Callable[[], None]:
+        """Returns a function that takes the database back to this moment."""
+        fences, parts = dict(self.fences), dict(self.parts)
+
+        def go_back() -> None:
+            self.fences, self.parts = dict(fences), dict(parts)
+
+        return go_back
+
     def is_empty(self) -> bool:
         return not any(self.parts.values())
 
@@ -74,9 +83,11 @@ class Database:
 
 
 @asynccontextmanager
-async def cluster(*kinds: type, states: Database | None = None, nodes: int = 3) -> AsyncIterator[Simulation]:
+async def cluster(
+    *kinds: type, states: Database | None = None, nodes: int = 3, seed: int = 1
+) -> AsyncIterator[Simulation]:
     """Nodes of which n1 runs no singletons."""
-    async with Simulation(seed=1, nodes=nodes, exports=kinds, start=False) as sim:
+    async with Simulation(seed=seed, nodes=nodes, exports=kinds, start=False) as sim:
         for short in sim.names:
             sim.configure(short, states=states, weight=float(short != "n1"))
             sim.restart(short)

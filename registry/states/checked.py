@@ -1,0 +1,81 @@
+"""What an owner needs of a database outside the cluster, which may lose writes that it has confirmed.
+
+The built-in databases check for that in the transaction of each read and write. `Adapted` comes as close as the port allows.
+"""
+
+from abc import ABC, abstractmethod
+
+from .port import Changes, Fence, StateStore, stale
+
+LOWEST = Fence(0, 0, 0)
+
+
+class CheckedStore(ABC):
+    """A `StateStore` that can also say whether it still has the earlier writes of an owner."""
+
+    name: str
+
+    @abstractmethod
+    async def fence(self, owner: bytes) -> Fence | None: ...
+
+    @abstractmethod
+    async def fences(self) -> dict[bytes, Fence] | None:
+        """The fences of all owners, or None if the store cannot list them."""
+
+    @abstractmethod
+    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
+        """The owner's fence, and a state with all writes up to it. Raises `StateUnavailable` if that one state is lost."""
+
+    @abstractmethod
+    async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
+        """Like `save`, but also raises `StaleFence` if the stored fence is below `since`, and the error of `read`."""
+
+    @abstractmethod
+    async def delete(self, owner: bytes, fence: Fence) -> None: ...
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    async def accept_losses(self) -> None:
+        """From now on, states that were lost one by one are empty. Only a store that can lose single states overrides this."""
+        return
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        return (await self.read(owner, key))[1]
+
+    async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        await self.write(owner, key, fence, changes, LOWEST)
+
+
+class Adapted(CheckedStore):
+    """A user's `StateStore`. The fence is read by a call of its own, so a loss between that call and the write goes unnoticed."""
+
+    def __init__(self, store: StateStore) -> None:
+        self._store = store
+        self.name = store.name
+
+    async def fence(self, owner: bytes) -> Fence | None:
+        return await self._store.fence(owner)
+
+    async def fences(self) -> None:
+        return None
+
+    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
+        parts = await self._store.load(owner, key)
+        return await self.fence(owner), parts
+
+    async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
+        if since > LOWEST and (await self.fence(owner) or LOWEST) < since:
+            raise stale(self, fence)
+        await self._store.save(owner, key, fence, changes)
+
+    async def delete(self, owner: bytes, fence: Fence) -> None:
+        await self._store.delete(owner, fence)
+
+    async def close(self) -> None:
+        """The store belongs to the user."""
+
+
+def must_exist(changes: Changes, since: Fence) -> bool:
+    """Whether a write is refused if the store does not know its owner."""
+    return bool(changes) or since > LOWEST

@@ -1,0 +1,205 @@
+"""Which cluster may use a database. The database records its tenant, and every other cluster is refused.
+
+The record is the fence of the owner `TENANT`, so every `StateStore` can keep it:
+
+    era        counts the tenants
+    ownership  the id of the cluster
+    write      `LASTING`; or a heartbeat, which is odd while the tenant runs, and even once it has stopped
+
+A *lasting* cluster keeps its store on disk, or in etcd. It is the tenant until another one calls `take`. A single node with its store
+in memory is a new cluster at each start. So it is the tenant only while it runs, and the next such node follows it.
+
+Earlier versions wrote no record. Their database goes to the lasting cluster whose own records name owners in it, even if a single
+node has come first. A single node cannot prove that, so it reads without a trace, and writes only if nobody else does.
+
+The record decides who may raise fences. The fences alone keep the states right, also if two clusters become tenants at one moment.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any
+
+from quorate.consensus import MemoryStore, NoQuorum, Put, Store, absent
+from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.core import Clock, sleep, timeout
+from quorate.hashing import hash64
+from quorate.registry.errors import StaleFence, StateUnavailable
+from quorate.registry.records.keys import STORED
+
+from .checked import Adapted, CheckedStore
+from .port import Fence
+from .records import CLUSTER_ID, Stored
+
+log = logging.getLogger("quorate.registry")
+
+TENANT = b"cluster"  # no encoded name begins like it
+LASTING = 0
+ID_BYTES = 7  # a number in a fence has 63 bits
+BEAT_S = 1.0
+QUIET_S = 3.0  # without a heartbeat or a write, after which the last user of a database counts as gone
+LOOK_S = 0.5  # between two looks for either
+ASK_S = 10.0
+RETRY_S = 5.0
+SAMPLE = 20  # owners that are looked for in a database without a record
+
+
+class Tenancy:
+    """See the module. Each node with a database has one. `task` runs a coroutine until the node stops."""
+
+    def __init__(
+        self,
+        database: CheckedStore,
+        store: Store,
+        clock: Clock,
+        task: Callable[[Coroutine[Any, Any, None]], object],
+    ) -> None:
+        self.database = database
+        self._store = store
+        self._clock = clock
+        self._task = task
+        self._lasting = not isinstance(store, MemoryStore)
+        self._lock = asyncio.Lock()
+        self._begun = 0  # checks
+        self._verdict = (0, "")  # the number of the last check that has ended, and its refusal
+        self._taken: Fence | None = None  # the record that this node has written
+        self._beats = count(1, 2)
+
+    def open(self) -> None:
+        """Record a lasting cluster now, so that the database is protected before its first use."""
+        if self._lasting:
+            self._task(self._record())
+
+    async def require(self, owner: bytes) -> None:
+        """Become the tenant if that is allowed, before a write for `owner`. Raises `StateUnavailable`, and what the stores raise."""
+        begun = self._begun
+        async with self._lock:
+            if self._verdict[0] <= begun:  # otherwise a check that began after this call has ended
+                self._begun += 1
+                refusal = await self._check(owner)
+                if refusal and refusal != self._verdict[1]:
+                    log.error("%s", refusal)
+                self._verdict = (self._begun, refusal)
+            if self._verdict[1]:
+                raise StateUnavailable(self._verdict[1])
+
+    async def is_visitor(self) -> bool:
+        """Whether this is a single node, and the database may be that of a cluster which has written no record."""
+        if self._lasting or self._taken is not None:
+            return False
+        async with self._lock:
+            return await self.database.fence(TENANT) is None
+
+    async def take(self) -> None:
+        """Become the tenant, whoever it is now. Raises what the stores raise."""
+        async with self._lock:
+            await self._follow(await self.database.fence(TENANT))
+
+    async def _check(self, owner: bytes) -> str:
+        """Returns why this cluster may not use the database, or ""."""
+        own, last = await self._cluster_id(), await self.database.fence(TENANT)
+        if last is not None and last.ownership == own:
+            return ""
+        if await self._may_follow(last, owner):
+            with suppress(StaleFence):  # another cluster was faster
+                await self._follow(last)
+                return ""
+        # Callers get only the first 180 characters of the reason for a failed start.
+        return (
+            f"the state store ({self.database.name}) belongs to another cluster; nothing was changed. Join that with `cluster` "
+            "(--cluster). If it is gone, run `quorate accept-states`"
+        )
+
+    async def _may_follow(self, last: Fence | None, owner: bytes) -> bool:
+        if last is not None and last.write == LASTING:
+            return False
+        if self._lasting:
+            return await self._has_own_states() or (last is None and not await self._in_use(owner))
+        if last is not None:
+            return last.write % 2 == 0 or await self._is_quiet(partial(self.database.fence, TENANT))
+        if self._taken is not None or not await self._in_use(owner):
+            return True
+        return await self._is_quiet(partial(self._in_use, owner))
+
+    async def _follow(self, last: Fence | None) -> None:
+        write = LASTING if self._lasting else next(self._beats)
+        record = Fence(0 if last is None else last.era + 1, await self._cluster_id(), write)
+        await self.database.save(TENANT, b"", record, {})
+        if not self._lasting and self._taken is None:
+            self._task(self._keep_beating())
+        self._taken = record
+
+    async def _has_own_states(self) -> bool:
+        """Whether the database knows owners that this cluster has stored there."""
+        items = await self._store.range(STORED)
+        used = (item for item in items if Stored.decode(item).store == self.database.name)
+        for _, item in zip(range(SAMPLE), used, strict=False):
+            if await self.database.fence(item.key.removeprefix(STORED)) is not None:
+                return True
+        return False
+
+    async def _in_use(self, owner: bytes) -> dict[bytes, Fence]:
+        """The fences of the owners that were not deleted. Only that of `owner`, if the database cannot list them."""
+        found = await self.database.fences()
+        if found is None:
+            found = {} if (fence := await self.database.fence(owner)) is None else {owner: fence}
+        return {
+            name: fence
+            for name, fence in found.items()
+            if name != TENANT and (fence.write or not fence.ownership)
+        }
+
+    async def _is_quiet(self, look: Callable[[], Awaitable[object]]) -> bool:
+        before, until = await look(), self._clock.monotonic() + QUIET_S
+        while self._clock.monotonic() < until:
+            await sleep(self._clock, LOOK_S)
+            if await look() != before:
+                return False
+        return True
+
+    async def _cluster_id(self) -> int:
+        """A cluster with a log has an id, and gets a new one when it is restored. Others keep one in their store."""
+        store = self._store
+        if isinstance(store, StoreClient):
+            found = store.cluster_id
+            if not found:
+                raise NoQuorum("this node has not joined its cluster yet")
+        else:
+            while (item := await store.get(CLUSTER_ID)) is None:
+                unique = hash64(
+                    repr((self._clock.wall(), self._clock.monotonic(), store.session.id)).encode()
+                )
+                await store.txn([absent(CLUSTER_ID)], [Put(CLUSTER_ID, unique.to_bytes(8, "big"))])
+            found = item.value
+        return int.from_bytes(found[:ID_BYTES], "big")
+
+    async def _record(self) -> None:
+        while True:
+            # Owners report a database that does not reply, and `require` logs a refusal.
+            with suppress(Exception):
+                async with timeout(self._clock, ASK_S):
+                    await self._cluster_id()
+                    # A user's store cannot show that it is empty.
+                    if not isinstance(self.database, Adapted) or await self._has_own_states():
+                        with suppress(StateUnavailable):
+                            await self.require(TENANT)
+                    return
+            await sleep(self._clock, RETRY_S if self._store.session.id else LOOK_S)
+
+    async def _keep_beating(self) -> None:
+        try:
+            while True:
+                await sleep(self._clock, BEAT_S)
+                await self._beat(next(self._beats), ASK_S)
+        except asyncio.CancelledError:
+            await self._beat(next(self._beats) + 1, BEAT_S)  # the next start then need not wait
+            raise
+
+    async def _beat(self, write: int, limit_s: float) -> None:
+        with suppress(Exception):  # as in `_record`
+            async with timeout(self._clock, limit_s), self._lock:
+                assert self._taken is not None
+                await self.database.save(TENANT, b"", self._taken._replace(write=write), {})
