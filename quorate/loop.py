@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from quorate.core.runtime.fork_guard import FORK_GUARD
+
 T = TypeVar("T")
 
 
@@ -33,6 +35,7 @@ def run(main: Coroutine[Any, Any, T]) -> T:
     in_main_thread = threading.current_thread() is threading.main_thread()
     if not in_main_thread or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         return run_command(main)
+    FORK_GUARD.install()  # a forked child must not inherit the handler
     terminated = False
 
     async def cancelled_by_sigterm() -> T:

@@ -1,28 +1,61 @@
-"""Closes the sockets and locks of nodes in forked child processes."""
+"""Separates a forked child process from its parent's nodes: from their sockets and locks, and from the loop's signals."""
 
 import os
+import signal
+import threading
+from collections.abc import Iterable
+
+_LOOP_PACKAGES = ("asyncio", "uvloop", "quorate")  # their signal handlers act through the parent's event loop
 
 
 class ForkGuard:
-    """The descriptors that a forked child must not keep: its parent's sockets and directory locks.
+    """What a forked child must not keep: its parent's sockets and directory locks, and the signal handling of its loop.
 
     The operating system frees a port, a connection or a lock only when the last process has closed it. Without this
     guard, a `multiprocessing` worker that outlives its node would prevent the node from restarting, and its peers from
-    noticing that it is down. Python's fork hook is global and cannot be removed, so there is one guard per process.
+    noticing that it is down. A SIGTERM for the worker would not end it, and would reach the parent's loop through the
+    shared wake-up descriptor. Handlers that the program has set with `signal.signal` are kept.
+
+    Python's fork hook is global and cannot be removed, so there is one guard per process.
     """
 
     def __init__(self) -> None:
         self._held: dict[int, tuple[int, int]] = {}  # `_file_of` each descriptor, since numbers are reused
+        self._masks: dict[int, Iterable[int]] = {}  # of the threads that are forking, from before the fork
         self._registered = False
 
-    def add(self, fd: int) -> None:
-        known = _file_of(fd) if hasattr(os, "register_at_fork") else None
-        if known is None:
-            return
-        self._held[fd] = known
-        if not self._registered:
+    def install(self) -> None:
+        """Guard all later forks of this process."""
+        if not self._registered and hasattr(os, "register_at_fork"):
             self._registered = True
-            os.register_at_fork(after_in_child=self._let_go)
+            os.register_at_fork(
+                before=self._block_signals,
+                after_in_parent=self._unblock_signals,
+                after_in_child=self._separate,
+            )
+
+    def add(self, fd: int) -> None:
+        """Keep a descriptor from forked children."""
+        self.install()
+        known = _file_of(fd) if self._registered else None
+        if known is not None:
+            self._held[fd] = known
+
+    def _block_signals(self) -> None:
+        """A signal may reach the child before its handlers are reset. It has to wait until then."""
+        self._masks[threading.get_ident()] = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+
+    def _unblock_signals(self) -> None:
+        mask = self._masks.pop(threading.get_ident(), None)
+        if mask is not None:  # None: another thread installed the guard during this fork
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def _separate(self) -> None:
+        try:
+            _reset_signals()
+            self._let_go()
+        finally:
+            self._unblock_signals()
 
     def _let_go(self) -> None:
         """Redirect the descriptors to the null device. Objects in the child still close their numbers."""
@@ -31,6 +64,17 @@ class ForkGuard:
             if _file_of(fd) == known:
                 os.dup2(nothing, fd, inheritable=False)
         os.close(nothing)
+
+
+def _reset_signals() -> None:
+    """Remove the wake-up descriptor, and the handlers that need the parent's event loop."""
+    signal.set_wakeup_fd(-1)
+    for number in signal.valid_signals():
+        handler = signal.getsignal(number)
+        function = getattr(handler, "func", handler)  # of a `partial`
+        module = getattr(function, "__module__", None) or ""
+        if module.partition(".")[0] in _LOOP_PACKAGES:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
 def _file_of(fd: int) -> tuple[int, int] | None:
