@@ -226,7 +226,7 @@ class Incoming:
         try:
             with self._kernel.quota.charging(peer.name):
                 started = self._remote.start_exported(name, *signals.arguments(args, kwargs))
-        except Exception as error:  # noqa: BLE001 -- an __init__ may raise anything, and the caller gets it
+        except (Exception, SystemExit) as error:  # noqa: BLE001 -- whatever __init__ raises, the caller gets
             reply.fail(error if isinstance(error, CallError) else RemoteError(*exception_parts(error)))
             return
         if isinstance(started, Pid):

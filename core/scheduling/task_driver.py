@@ -9,7 +9,7 @@ Invariants:
 
 - No exception of a process reaches the loop.
 - A process's *gate* says whether its code may run now: for a singleton, whether its node's session is valid. While it is
-  closed, the code is only resumed to clean up. Once it is declared dead, its code is closed.
+  closed, the code is only resumed to clean up. Once it is declared dead, its code is closed (see `cleanup.py`).
 - A cancellation that was meant for one message does not affect the next.
 """
 
@@ -24,8 +24,8 @@ from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, CallContext
 from quorate.core.values.pid import Pid
-from quorate.core.values.text import safe_repr
 
+from .cleanup import Cleanup, Waits, may_not_go_on
 from .scheduler import Scheduler
 
 log = SafeLogger("quorate.process")
@@ -74,25 +74,6 @@ class DrivenProcess(Protocol):
     def pid(self) -> Pid: ...
 
     def describe(self) -> str: ...
-
-
-def behind_gate(error: BaseException | None, task: "asyncio.Task[Any] | None") -> asyncio.CancelledError:
-    """The `CancelledError` to throw into code whose gate is closed.
-
-    It replaces `error`, the result of an await, because the code might catch that and go on.
-    The first time, pass the `task`, to cancel it as well. Otherwise a timeout that has just expired would take the
-    cancellation for its own and raise `TimeoutError`.
-    """
-    if task is not None:
-        task.cancel()
-    if isinstance(error, asyncio.CancelledError):
-        return error
-    return may_not_go_on()
-
-
-def may_not_go_on() -> asyncio.CancelledError:
-    """The error that ends a coroutine whose gate is closed."""
-    return asyncio.CancelledError("the node may no longer run this process")
 
 
 class Finished:
@@ -145,7 +126,8 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     __slots__ = (
         "_awaited",
-        "_broken_off",
+        "_cleanup",
+        "_closing",
         "_context",
         "_driver",
         "_kept",
@@ -176,7 +158,8 @@ class TaskDriver(Coroutine[Any, Any, None]):
         self._context = context
         self._kept = kept
         self.abandoned = False
-        self._broken_off = False  # its gate was closed at a resumption
+        self._cleanup: Cleanup | None = None  # of `_steps`, if its gate was closed at a resumption
+        self._closing: Waits | None = None  # of code that was dropped, while a library releases what it holds
         self._awaited: Any = _NOTHING  # awaited by the first step, until the task takes over
         self._parked: asyncio.Future[None] | None = None  # awaited by a kept task between messages
         self.task: asyncio.Task[None] = asyncio.Task(self, loop=scheduler.loop, name=name, context=context)
@@ -269,6 +252,8 @@ class TaskDriver(Coroutine[Any, Any, None]):
         error = value if isinstance(value, BaseException) else kind
         error = error if isinstance(error, BaseException) else error()
         self._parked = None
+        if self._closing is not None:
+            return self._pause()
         if self._steps is None:  # cancelled while nothing was in progress
             self.task = _ENDED
             raise StopIteration
@@ -303,10 +288,12 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     def is_clean(self) -> bool:
         """Whether the task can be used for another message: the last one has left no cancellation behind."""
-        return not self.task.cancelling()
+        return not self.task.cancelling() and self._closing is None
 
     def is_ready(self) -> bool:
         """Whether the task can take another message now."""
+        if self._closing is not None:
+            return False
         if self._parked is not None:
             return not self._parked.done()
         return not (self.abandoned or self.task.done() or self.task.cancelling())
@@ -322,6 +309,10 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     def _pause(self) -> Any:
         """Make the task wait for the next message if it is kept, and end otherwise."""
+        if self._closing is not None:
+            for awaited in self._closing:
+                return awaited
+            self._closing = None
         if not self._kept or self.abandoned or self.task.cancelling():
             self.task = _ENDED
             raise StopIteration
@@ -351,15 +342,18 @@ class TaskDriver(Coroutine[Any, Any, None]):
                 self._drop(steps)
                 return self
             closed = not stepped.gate_open()
-            replaceable = closed and stepped.replaceable()
-            if closed and not replaceable:
-                error = behind_gate(error, None if self._broken_off else self.task)
-                self._broken_off = True
+            cleanup = self._cleanup
             try:
-                if replaceable:
+                if closed and stepped.replaceable():
                     self._drop(steps)
                     raise may_not_go_on()
-                if error is None:
+                if closed and cleanup is None:
+                    cleanup = self._cleanup = Cleanup(steps)
+                    self.task.cancel()  # or a timeout that has just expired would take the error for its own
+                if cleanup is not None and (closed or cleanup.waiting):
+                    thrown, error = error, None
+                    awaited = cleanup.interrupt(thrown)
+                elif error is None:
                     awaited = steps.send(None)
                 else:
                     thrown, error = error, None
@@ -374,6 +368,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
                 self._driver = thrown = None
                 following = self._after(stepped.raised, failure)
             self._steps = steps = following
+            self._cleanup = None
         if not self.abandoned:
             self._after(lambda _: stepped.become_idle(), None)
         return self
@@ -390,13 +385,12 @@ class TaskDriver(Coroutine[Any, Any, None]):
         return following
 
     def _drop(self, steps: Steps | Driver) -> None:
-        self._steps = self._driver = None
-        try:
-            steps.close()
-        except BaseException as error:  # noqa: BLE001 -- the garbage collector has to finish it
-            log.warning(
-                "%s raised while its code was being closed: %s", self._stepped.describe(), safe_repr(error)
-            )
+        """Close the code. If a library has something to release, the task stays for that, and takes no other message."""
+        closing = (self._cleanup or Cleanup(steps)).close(self._stepped.describe())
+        self._steps = self._driver = self._cleanup = None
+        if next(closing, _NOTHING) is not _NOTHING:
+            self._closing, self._kept = closing, False
+            self.task.cancel()
 
     # -- debugging -----------------------------------------------------------------------------------------
 

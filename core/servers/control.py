@@ -19,6 +19,7 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import timeout
 from quorate.core.scheduling.scheduler import Runnable
+from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import Pid, RemoteName
 
 from .dependents import Dependents
@@ -45,6 +46,8 @@ class SystemTask:
     def fail(self, error: BaseException) -> None:
         if isinstance(error, asyncio.CancelledError | StopIteration):  # a future cannot carry these
             error = CallError(f"the operation was cancelled: {type(error).__name__}")
+        elif isinstance(error, SystemExit):
+            error = as_error(error)
         if not self.done.done():
             self.done.set_exception(error)
 
@@ -136,6 +139,7 @@ class ProcessControl:
         and `finally` blocks still run; if it catches the error and goes on, it gets as far as its next await.
         Its caller gets `CalleeExited` (outcome unknown), and the process goes on. If another process may act
         in place of this one (`start_held`), the handler is closed instead, as by `coroutine.close()`.
+        A library may still release what the handler holds (`scheduling/cleanup.py`).
 
         System tasks and `terminate` are not gated. A gate must be fast and must not raise; if it does, it
         counts as closed. When a gate opens by itself, call `set_gate` or `release` to wake the process.
@@ -263,6 +267,8 @@ class ProcessControl:
         cell.scheduled = True
         try:
             return cell.context.run(function, cell.server)
+        except SystemExit as leaving:
+            raise as_error(leaving) from leaving
         finally:
             cell.become_idle()
 

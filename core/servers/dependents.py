@@ -10,28 +10,28 @@ passes all other tasks to the program's own factory, or to `asyncio.Task`.
 
 A gate closes shortly before another process may act in place of this one; `lasts_s()` returns the seconds
 left until then. During this time, code that resumes gets `CancelledError`, so that it can clean up. After
-that it is closed, as by `coroutine.close()`: it gets `GeneratorExit` and cannot await anything any more.
+that it is closed: it gets `GeneratorExit`, and no `await` returns any more. The exception is a library that releases
+what the code holds, in the same task or in one of its own (see `scheduling/cleanup.py`).
 
 `Dependents` owns the list of what belongs to one process. Invariants:
 
-* While the gate is closed, a dependent gets only `CancelledError` from what it awaits.
-* Once another process may act in place of this one, no dependent resumes.
-* After `ended` has returned, nothing runs until `allow` or `exempt` is called.
+* While the gate is closed, a dependent gets only `CancelledError` from what it awaits, unless that is a release.
+* Once another process may act in place of this one, only releases resume.
+* After `ended` has returned, only releases run until `allow` or `exempt` is called.
+* `sys.exit()` in a task ends that task with a `RuntimeError`, and does not reach the loop.
 """
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Timer
-from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.scheduling.task_driver import behind_gate
+from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program, Purpose, Waits
+from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
-from quorate.core.values.text import safe_repr
-
-log = SafeLogger("quorate.process")
 
 
 class Dependents:
@@ -52,6 +52,7 @@ class Dependents:
         "_tasks",
         "_timer",
         "_until",
+        "program",
         "used",
     )
 
@@ -69,6 +70,7 @@ class Dependents:
         self._until = 0.0  # the deadline for that
         self._dead = False  # the process
         self._stopped = False  # `end` was called since `allow`
+        self.program = Program(type(getattr(owner, "server", None)), owner.kernel.clock)
         self.used = False  # there has been a dependent. The owner may reset it
 
     def __len__(self) -> int:
@@ -103,7 +105,7 @@ class Dependents:
         self._stopped = True
         reason = SHUTDOWN if self._lasts_s() > 0 else KILLED
         for task, steps in list(self._tasks.items()):
-            if not steps.cancelled:  # a second cancellation would interrupt its cleanup
+            if not (steps.cancelled or steps.releases):  # a cancellation would interrupt the cleanup
                 steps.cancelled = True
                 task.cancel()
         for cell in list(self._processes):
@@ -138,7 +140,7 @@ class Dependents:
 
     def start(self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any]) -> Any:
         """Create a task that belongs to the process."""
-        dependent = DependentSteps(self._gate_now, self._lasts_s, steps)
+        dependent = DependentSteps(self._gate_of_next(), self._lasts_s, steps, self.program)
         task = create(dependent)
         self.used = True
         if not task.done():  # an eager task may be done already
@@ -149,7 +151,7 @@ class Dependents:
     def adopt(self, cell: Cell) -> None:
         """Add a process that was just created."""
         kernel = self._kernel
-        cell.set_gate(Gate(self._gate_now, cell.pid, self._lasts_s))
+        cell.set_gate(Gate(self._gate_of_next(), cell.pid, self._lasts_s))
         self._processes[cell] = None
         self.used = True
         kernel.add_monitor(
@@ -157,6 +159,9 @@ class Dependents:
             MonitorRef(kernel.name, kernel.creation, kernel.new_id()),
             lambda _: self._process_dead(cell),
         )
+
+    def _gate_of_next(self) -> Callable[[], bool]:
+        return _closed if self.program.closing else self._gate_now
 
     def _process_dead(self, cell: "Cell") -> None:
         self._processes.pop(cell, None)
@@ -220,7 +225,8 @@ class Dependents:
                     deadline_s,
                 )
             steps.abandoned = True
-            task.cancel()
+            if overdue or not steps.releases:
+                task.cancel()
         for cell in list(self._processes):
             cell.begin_exit(KILLED)
             if overdue:
@@ -245,38 +251,101 @@ def _over() -> float:
 class DependentSteps(Coroutine[Any, Any, Any]):
     """The coroutine of a task that belongs to a gated process. To debuggers it looks like the wrapped coroutine."""
 
-    __slots__ = ("_broken_off", "_gate", "_lasts_s", "_steps", "abandoned", "cancelled")
+    __slots__ = (
+        "_cleanup",
+        "_closing",
+        "_gate",
+        "_lasts_s",
+        "_owed",
+        "_program",
+        "_steps",
+        "_until",
+        "abandoned",
+        "cancelled",
+        "releases",
+    )
 
     def __init__(
-        self, gate: Callable[[], bool], lasts_s: Callable[[], float], steps: Coroutine[Any, Any, Any]
+        self,
+        gate: Callable[[], bool],
+        lasts_s: Callable[[], float],
+        steps: Coroutine[Any, Any, Any],
+        program: Program,
     ) -> None:
         self._gate = gate
         self._lasts_s = lasts_s
         self._steps = steps
-        self._broken_off = False  # the gate was closed at an earlier step
+        self._program = program
+        self._cleanup: Cleanup | None = None  # if the gate was closed at an earlier step
+        self._closing: Waits | None = None
+        self._until: float | None = None  # the deadline of a release
+        purpose = program.purpose(steps)
+        self.releases = purpose is Purpose.RELEASE
+        # Cancelled before its first step, the rest of an `__aexit__` would never release anything. Without a task of
+        # its own, that step would have been part of the creator's.
+        self._owed = purpose is Purpose.EXIT
         self.abandoned = False
         self.cancelled = False
 
     def send(self, value: Any) -> Any:
-        return self._steps.send(value) if self._gate() else self.throw(None)
+        return self._step(None)
 
     def throw(self, kind: Any, value: Any = None, trace: Any = None) -> Any:
         error = value if isinstance(value, BaseException) else kind
-        closed = not self._gate()
-        if self.abandoned or (closed and self._lasts_s() <= 0):
-            try:
-                self._steps.close()
-            except BaseException as refusal:  # noqa: BLE001 -- left to the garbage collector
-                log.warning("a task raised an exception when it was closed: %s", safe_repr(refusal))
-            raise asyncio.CancelledError("the task was abandoned")
-        if closed:
-            error = behind_gate(error, None if self._broken_off else asyncio.current_task())
-            self._broken_off = True
+        error = error if isinstance(error, BaseException) else error()
         try:
-            return self._steps.throw(error)
+            return self._step(error)
         finally:
             if isinstance(error, asyncio.CancelledError):
                 error.__traceback__ = None  # it leads to this frame, which has the error
+
+    def _step(self, error: BaseException | None) -> Any:
+        try:
+            if self._closing is not None or self.abandoned or not self._gate():
+                return self._behind_gate(error)
+            if self._cleanup is not None and self._cleanup.waiting:
+                return self._cleanup.interrupt(error)
+            return self._resume(error)
+        except SystemExit as leaving:
+            raise as_error(leaving) from leaving
+
+    def _resume(self, error: BaseException | None) -> Any:
+        if self._owed:
+            self._owed = False
+            if error is not None:
+                return self._begin_cancelled()
+        return self._steps.send(None) if error is None else self._steps.throw(error)
+
+    def _begin_cancelled(self) -> Any:
+        """Take the first step. The cancellation arrives at the first `await`."""
+        awaited = self._steps.send(None)
+        _cancel_current_task()
+        return awaited
+
+    def _behind_gate(self, error: BaseException | None) -> Any:
+        if self._owed:
+            self._owed = False
+            return self._begin_cancelled()
+        if self.releases and self._may_release():
+            return self._resume(error)
+        first = self._cleanup is None
+        cleanup = self._cleanup = self._cleanup or Cleanup(self._steps)
+        if self._closing is None and not self.abandoned and self._lasts_s() > 0:
+            if first:
+                _cancel_current_task()  # or a timeout that has just expired would take the error for its own
+            return cleanup.interrupt(error)
+        self._closing = self._closing or cleanup.close("a task")
+        for awaited in self._closing:
+            return awaited
+        raise asyncio.CancelledError("the task was abandoned")
+
+    def _may_release(self) -> bool:
+        """Whether a task that was created for a release is still in time, and awaits no code of the program."""
+        now = self._program.clock.monotonic()
+        if self._until is None:
+            self._until = now + RELEASE_S
+        self.releases = now < self._until and self._program.only_libraries(self._steps)
+        return self.releases
 
     def close(self) -> None:
         self._steps.close()
@@ -288,6 +357,12 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         return getattr(self._steps, name)
 
 
+def _cancel_current_task() -> None:
+    task = asyncio.current_task()
+    if task is not None:
+        task.cancel()
+
+
 class TaskFactory:
     """The task factory of an event loop with gated processes. `kernels`: those of the nodes that need it."""
 
@@ -295,17 +370,43 @@ class TaskFactory:
         self.inner = inner  # the program's own factory, if it has one
         self.kernels: dict[Kernel, None] = {}
 
-    def __call__(self, loop: asyncio.AbstractEventLoop, steps: Any, **options: Any) -> Any:
-        context = options.get("context")
-        owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
-        if owner is None or type(steps) is DependentSteps:
-            return self._create(loop, steps, **options)
-        return owner.start(steps, lambda dependent: self._create(loop, dependent, **options))
+    @staticmethod
+    def of(loop: asyncio.AbstractEventLoop) -> "TaskFactory | None":
+        """The one that is installed on a loop."""
+        installed = loop.get_task_factory()
+        factory = getattr(installed, "_quorate_factory", installed)
+        return factory if isinstance(factory, TaskFactory) else None
 
-    def _create(self, loop: asyncio.AbstractEventLoop, steps: Any, **options: Any) -> Any:
-        if self.inner is not None:
-            return self.inner(loop, steps, **options)
-        return asyncio.Task(steps, loop=loop, **options)
+    def install(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Take the place of the program's factory.
+
+        anyio cannot work with eager tasks. It recognises asyncio's eager factory by its code, and then calls the task
+        constructor in its closure. So an eager factory is replaced by another one, whose constructor finds the tasks.
+        """
+        inner: Any = self.inner
+        make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
+        if make_eager is None or getattr(inner, "__code__", None) is not make_eager(None).__code__:
+            loop.set_task_factory(self)
+            return
+        constructor = inner.__closure__[0].cell_contents
+        eager = make_eager(lambda steps, **options: _create(constructor, steps, options))
+        eager._quorate_factory = self
+        loop.set_task_factory(eager)
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, steps: Any, **options: Any) -> Any:
+        if self.inner is None:
+            options["loop"] = loop
+            return _create(asyncio.Task, steps, options)
+        return _create(partial(self.inner, loop), steps, options)
+
+
+def _create(constructor: Callable[..., Any], steps: Any, options: dict[str, Any]) -> Any:
+    """Create a task. It belongs to the gated process whose context it has, if there is one."""
+    context = options.get("context")
+    owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
+    if owner is None or type(steps) is DependentSteps:
+        return constructor(steps, **options)
+    return owner.start(steps, partial(constructor, **options))
 
 
 def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> Dependents:
@@ -316,18 +417,19 @@ def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) ->
     dependents = Dependents(cell, gate, lasts_s)
     cell.set_gate(Gate(gate, cell.pid, lasts_s))
     cell.context.run(DEPENDENTS.set, dependents)
-    factory = kernel.loop.get_task_factory()
-    if not isinstance(factory, TaskFactory):  # not installed yet, or replaced by the program
-        factory = TaskFactory(factory)
-        kernel.loop.set_task_factory(factory)
+    cell.context.run(PROGRAM.set, dependents.program)
+    factory = TaskFactory.of(kernel.loop)
+    if factory is None:  # not installed yet, or replaced by the program
+        factory = TaskFactory(kernel.loop.get_task_factory())
+        factory.install(kernel.loop)
     factory.kernels[kernel] = None
     return dependents
 
 
 def release_loop(kernel: Kernel) -> None:
     """Remove the task factory from the loop when this node has no gated processes left, unless another node needs it."""
-    factory = kernel.loop.get_task_factory()
-    if isinstance(factory, TaskFactory):
+    factory = TaskFactory.of(kernel.loop)
+    if factory is not None:
         factory.kernels.pop(kernel, None)
         if not factory.kernels:
             kernel.loop.set_task_factory(factory.inner)

@@ -14,8 +14,9 @@ from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE, NOTHING
 from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext, current_call_chain
+from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
-from quorate.core.scheduling.task_driver import Steps, may_not_go_on, went_on
+from quorate.core.scheduling.task_driver import Steps, went_on
 
 from .optional_state import OptionalState
 from .replies import LATER

@@ -8,7 +8,8 @@ from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Gate
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CallContext
-from quorate.core.scheduling.task_driver import Steps, TaskDriver, may_not_go_on
+from quorate.core.scheduling.cleanup import may_not_go_on
+from quorate.core.scheduling.task_driver import Steps, TaskDriver
 from quorate.core.values.pid import Pid
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -21,7 +21,8 @@ from quorate.core.processes.crash_report import crash, report_late
 from quorate.core.processes.status import ALIVE, DEAD, EXITING, ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
-from quorate.core.scheduling.task_driver import Steps, awaiting, may_not_go_on
+from quorate.core.scheduling.cleanup import may_not_go_on
+from quorate.core.scheduling.task_driver import Steps, awaiting
 from quorate.core.values.pid import Down, Exit, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 

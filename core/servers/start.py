@@ -11,6 +11,7 @@ from quorate.core.errors import CalleeExited
 from quorate.core.processes.cell import always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
+from quorate.core.scheduling.system_exit import as_error
 from quorate.core.servers.dependents import guard
 from quorate.core.values.exports import Factory
 from quorate.core.values.pid import Exit
@@ -88,13 +89,16 @@ def start_held(
 
     `lasts_s()` returns for how many more seconds no other process can act in place of this one. Once it is 0
     or less and the gate is closed, the server's handlers and everything that it has started are closed and
-    cannot await anything any more.
+    cannot await anything any more. Only a library that releases what they hold goes on.
 
     Whatever the server starts belongs to it (`control.dependents`). Its `__init__` gets the arguments of `factory`.
     Raises what that raises.
     """
     args, kwargs = ((), {}) if factory is None else (factory.args, dict(factory.kwargs))
-    cell = start(kernel, server, args, kwargs, gate, lasts_s)
+    try:
+        cell = start(kernel, server, args, kwargs, gate, lasts_s)
+    except SystemExit as leaving:
+        raise as_error(leaving) from leaving
     control = cell.need_control()
     control.kept = True
     control.hold()

@@ -30,11 +30,9 @@ When not to use it: for state that several nodes may serve concurrently, or that
 without checkpoints.
 """
 
-import asyncio
 import contextlib
 import dataclasses
-import types
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
@@ -55,6 +53,7 @@ from quorate.core import (
     current_log,
     method_name,
 )
+from quorate.core.scheduling import cleanup
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
@@ -498,35 +497,6 @@ async def finish_release(
     return state
 
 
-@types.coroutine
-def gated(steps: Any, control: ProcessControl) -> Generator[Any, Any, Any]:
-    """Await the coroutine `steps`, checking the gate of its process before each resumption.
-
-    If the gate is closed, `steps` gets `CancelledError`. If another process may already be acting in its
-    place, `steps` is closed.
-    """
-    error: BaseException | None = None
-    while True:
-        if not control.gate_open():
-            if not isinstance(error, asyncio.CancelledError):
-                error = asyncio.CancelledError(
-                    "the session of this node may have ended, so the singleton must stop"
-                )
-            if control.replaceable():
-                steps.close()
-                raise error
-        try:
-            if error is None:
-                awaited = steps.send(None)
-            else:
-                thrown, error = error, None
-                awaited = steps.throw(thrown)
-        except StopIteration as stop:
-            return stop.value
-        try:
-            yield awaited
-        except GeneratorExit:
-            steps.close()
-            raise
-        except BaseException as raised:  # noqa: BLE001 -- it is thrown into `steps`, whatever it is
-            error = raised
+def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:
+    """Await the coroutine `steps`, checking the gate of its process before each resumption."""
+    return cleanup.gated(steps, control.gate_open, control.replaceable)

@@ -42,8 +42,8 @@ INLINE_CALLS = (
     Mutant(
         "a cancellation is left to the next message",
         "scheduling/task_driver.py",
-        "return not self.task.cancelling()",
-        "return True",
+        "return not self.task.cancelling() and self._closing is None",
+        "return self._closing is None",
         first=LEFT_BEHIND,
     ),
     Mutant(

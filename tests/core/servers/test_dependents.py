@@ -343,6 +343,9 @@ def test_eager_tasks_belong_to_their_process_too(play: Play) -> None:
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="there are no eager tasks before")
 def test_asyncios_own_eager_tasks_belong_to_their_process(play: Play) -> None:
+    if play.loop == "uvloop" and sys.version_info[:2] == (3, 13):
+        pytest.skip("uvloop passes an argument that the eager factory of this version does not take")
+
     async def main(node: ProcessNode, world: World) -> None:
         gate, ticks = Gate(), Ticks()
         asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory"))  # noqa: B009
