@@ -212,6 +212,14 @@ def node(
     ] = connect.DRAIN_S,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log more details to stderr.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print one JSON line per event on stdout.")] = False,
+    join_only: Annotated[
+        bool,
+        typer.Option(
+            "--join-only",
+            envvar="QUORATE_JOIN_ONLY",
+            help="Never found a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
+        ),
+    ] = False,
 ) -> None:
     """Run a node until SIGTERM (hands everything over, exit code 0) or Ctrl-C (exit code 130)."""
     from .node_command import NodeOptions, serve  # slow to import, and not needed by other commands
@@ -243,6 +251,7 @@ def node(
         metrics_per_singleton=metrics_per_singleton,
         listen_host=listen_host,
         topology=topology,
+        join_only=join_only,
         watchdog=watchdog,
         drain_s=drain_s,
         json=json,
