@@ -43,7 +43,7 @@ def folder():
 
 
 @contextmanager
-def _serving(command, ready, stop, user=None):
+def serving(command, ready, user=None, stop=signal.SIGTERM):
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, user=user, cwd="/"
     ) as server:
@@ -73,7 +73,7 @@ def postgres(sockets, data=None):
         data = sockets / "data"
         run_postgres_program("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", data)
     command = [program("postgres"), "-D", data, "-k", sockets, "-h", "", "-c", "fsync=off"]
-    with _serving(command, "ready to accept", signal.SIGQUIT, POSTGRES_USER):
+    with serving(command, "ready to accept", POSTGRES_USER, signal.SIGQUIT):
         yield f"postgresql://test@/postgres?host={sockets}"
 
 
@@ -81,5 +81,5 @@ def postgres(sockets, data=None):
 def redis(data, port, *options):
     """Runs a server, and yields its address. It is killed at the end, so it writes no last snapshot."""
     command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", data, *options]
-    with _serving(command, "ready to accept", signal.SIGKILL):
+    with serving(command, "ready to accept", stop=signal.SIGKILL):
         yield f"redis://127.0.0.1:{port}"

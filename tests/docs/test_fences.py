@@ -20,7 +20,7 @@ from botocore.config import Config
 from redis.asyncio import Redis
 
 from tests.core.links.support import free_port
-from tests.registry.states.test_stores import program, serving
+from tests.servers import program, serving
 from tests.support import run
 
 from .reader import blocks, programs
