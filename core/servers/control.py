@@ -102,6 +102,7 @@ class ProcessControl:
         "_suspended",
         "_system_tasks",
         "_without_room",
+        "cut_off",
         "dependents",
         "kept",
         "observer",
@@ -110,6 +111,7 @@ class ProcessControl:
     )
 
     def __init__(self, cell: Controlled) -> None:
+        self.cut_off = False  # the gate has ended a message in the middle. Reentrant calls do not count
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
         self.kept = False  # in use outside the process, so it must not be dropped
         self.observer: Observer | None = None

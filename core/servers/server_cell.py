@@ -383,7 +383,10 @@ class ServerCell(Cell):
 
     def _failed(self, error: BaseException, *, frames: int = 0) -> None:
         """A handler raised an exception. `frames` is described at `Circumstances`."""
-        self._react(self._current, error, gate_open=self.gate_open(), frames=frames)
+        gate_open = self.gate_open()
+        if not gate_open and self.control is not None:
+            self.control.cut_off = True
+        self._react(self._current, error, gate_open=gate_open, frames=frames)
         self._over()
 
     def _react(self, item: object, error: BaseException, *, gate_open: bool = True, frames: int = 0) -> None:

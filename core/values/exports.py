@@ -103,6 +103,8 @@ class Exports:
                 raise ConfigError(f"the name {one!r} is already used for {self._things[one]!r:.200}")
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
+        if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
+            self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)
 
     @property
     def exported(self) -> tuple[Any, ...]:

@@ -1,6 +1,9 @@
 """`quorate backup`, `restore`, `recover` and `store`: the state of a store outside of its cluster."""
 
+import shlex
 import sys
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -19,9 +22,12 @@ from .options import DEFAULTS, At, Credentials, Json
 
 if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.raft.backup import Contents
+    from quorate.registry.records.left_states import LeftStates
 
 
 SHOWN = 8  # digits of a cluster's id
+NAMED = 5  # singletons of each node, in a message
+KEEP = "Keep the old directories until the new cluster works: a state that is parked in one of them, and was not copied, is nowhere else"
 
 StatesFile = Annotated[
     Path | None,
@@ -45,24 +51,43 @@ def backup(at: At = None, credentials: Credentials = DEFAULTS) -> None:
 
 
 def restore(
-    source: Annotated[
-        Path, typer.Argument(help="A backup, or the data directory of a stopped node.", metavar="SOURCE")
+    sources: Annotated[
+        list[Path],
+        typer.Argument(help="A backup, or the data directories of the stopped nodes.", metavar="SOURCE..."),
     ],
     data_dir: Annotated[Path, typer.Option(help="An empty directory for the new node.", metavar="DIR")],
     name: Annotated[str, typer.Option(help="The name of the new node: app@host:port.", metavar="NAME")],
     states_file: StatesFile = None,
     json: Json = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Go on without the parked states of directories that are lost.")
+    ] = False,
 ) -> None:
-    """Found a new cluster that begins with the state of an old one. Other nodes then join it with empty directories."""
-    found = run_command(_restore(source, source.is_dir(), data_dir, name, states_file))
+    """Found a new cluster that begins with the state of an old one.
+
+    It gets the store from the directory that has the most, and the parked states from all of them.
+    """
+    source, *others = sources
+    if others and (files := [str(one) for one in sources if not one.is_dir()]):
+        raise ConfigError(
+            f"nothing was restored, because {files[0]} is not a directory: name either one backup, or only data directories"
+        )
+    found = run_command(
+        _restore(source, source.is_dir(), data_dir, name, states_file, others=others, force=force)
+    )
     if json:
         output.print_json(found)
     else:
         typer.echo(
-            f"{data_dir} has {found['keys']:,} keys. Start {name} with it, and then the other nodes with empty "
-            f"directories and --cluster {name}; all of them with --voters 3, or as many as should vote. Later, start {name} "
-            "with --cluster and the names of the others, too"
+            f"{data_dir} has {found['keys']:,} keys and {found['parked']:,} parked states. {_how_to_start(name)}"
         )
+
+
+def _how_to_start(name: str) -> str:
+    return (
+        f"Start {name} with it, and then the other nodes with new directories and --cluster {name}; all of them with --voters 3, "
+        f"or as many as should vote. Later, start {name} with --cluster and the names of the others, too. {KEEP}"
+    )
 
 
 def recover(
@@ -89,11 +114,11 @@ def recover(
     if missing:
         typer.echo(
             f"\nThe directories of {', '.join(sorted(missing))} are not in this list. They may have more, and their nodes may "
-            "still run. Go on only if they are lost for good."
+            "still run. Go on only if they are lost for good. `restore` then says which states may be lost with them."
         )
     typer.echo(
-        f"\n{best['directory']} has the most, or as much as any other. To continue with it: "
-        f"quorate restore {best['directory']} --data-dir NEW --name {best['node']}"
+        f"\n{best['directory']} has the most, or as much as any other. To continue with it, and with the "
+        f"parked states of all: quorate restore {shlex.join(row['directory'] for row in found)} --data-dir NEW --name {best['node']}"
     )
 
 
@@ -133,14 +158,10 @@ def copy(
         output.print_json(found)
     elif name is None:
         typer.echo(
-            f"{found['store']} has {found['keys']:,} keys. Start the nodes with this --store, and with empty data directories"
+            f"{found['store']} has {found['keys']:,} keys. Start the nodes with this --store, and with new data directories. {KEEP}"
         )
     else:
-        typer.echo(
-            f"{target} has {found['keys']:,} keys. Start {name} with it, and then the other nodes with empty "
-            f"directories and --cluster {name}; all of them with --voters 3, or as many as should vote. Later, start {name} "
-            "with --cluster and the names of the others, too"
-        )
+        typer.echo(f"{target} has {found['keys']:,} keys. {_how_to_start(name)}")
 
 
 @store_app.command()
@@ -208,32 +229,112 @@ async def read_contents(source: Path, is_directory: bool) -> "Contents":
         disk.close()
 
 
-async def found_cluster(contents: "Contents", data_dir: Path, name: str) -> dict[str, object]:
-    """Write the data directory of a node that founds a new cluster with these contents."""
+async def found_cluster(
+    contents: "Contents",
+    data_dir: Path,
+    name: str,
+    left: "LeftStates | None" = None,
+    write_replica: Callable[[bytes], object] = lambda cluster_id: None,
+) -> dict[str, object]:
+    """Write the data directory of a node that founds a new cluster with these contents, and has the states that were `left`."""
     from quorate.consensus.engines.raft.backup import found_with
     from quorate.core.runtime.real import RealClock, RealEntropy
     from quorate.core.runtime.real_disk import RealDisk
 
+    async def fill(cluster_id: bytes) -> None:
+        write_replica(cluster_id)
+        if left:
+            await left.write(new)
+
     new = RealDisk(data_dir)
     try:
         now_ms = int(RealClock().wall() * 1000)
-        await found_with(contents, new, name, token=RealEntropy().token, now_ms=now_ms)
+        await found_with(contents, new, name, token=RealEntropy().token, now_ms=now_ms, fill=fill)
     finally:
         new.close()
-    return {"data_dir": str(data_dir), "node": name, "keys": len(contents.machine)}
+    return {"data_dir": str(data_dir), "node": name, "keys": len(contents.machine), "parked": len(left or ())}
 
 
 async def _restore(
-    source: Path, is_directory: bool, data_dir: Path, name: str, states_file: Path | None
+    source: Path,
+    is_directory: bool,
+    data_dir: Path,
+    name: str,
+    states_file: Path | None,
+    *,
+    others: Sequence[Path] = (),
+    force: bool = False,
 ) -> dict[str, object]:
+    """`others` are further data directories."""
+    from quorate.consensus.engines.raft.backup import with_keys
+
     NodeName.parse(name)
-    return await _found_with_states(
-        await read_contents(source, is_directory), source, states_file, data_dir, name
-    )
+    found = {one: await read_contents(one, is_directory) for one in (source, *others)}
+    source, contents = max(found.items(), key=lambda one: (one[1].term, one[1].index))
+    if not is_directory:
+        if where := _listed(_possibly_left(contents, latest=True)):
+            typer.echo(
+                "quorate: a backup has checkpoints, but no state that was only in memory or parked on a node. So these "
+                f"singletons and partitions of entities continue from what they had saved: {where}",
+                err=True,
+            )
+        return await _found_with_states(contents, source, states_file, data_dir, name)
+    if len({one.cluster_id for one in found.values()} - {b""}) > 1:
+        raise CommandFailed(
+            "nothing was restored: these directories belong to different clusters. See `quorate recover`"
+        )
+    left = _left_in(found)
+    _check_left(contents, left, force=force)
+    if left:
+        contents = with_keys(contents, left.listed_on(name, contents.machine.range(b"")))
+    return await _found_with_states(contents, source, states_file, data_dir, name, left)
+
+
+def _left_in(directories: "Mapping[Path, Contents]") -> "LeftStates":
+    from quorate.core.runtime.real_disk import RealDisk
+    from quorate.registry.records.left_states import LeftStates
+
+    left = LeftStates()
+    for directory, contents in directories.items():
+        with closing(RealDisk(directory)) as disk:
+            left.read(contents.node, disk)
+    return left
+
+
+def _check_left(contents: "Contents", left: "LeftStates", *, force: bool) -> None:
+    """Raise `CommandFailed` if a directory that was not read may have the latest state of a singleton. Warn of other losses."""
+    latest = _possibly_left(contents, latest=True, without=left.nodes)
+    lacking = {node: names for node, names in latest.items() if node in contents.replicas}
+    # Nothing in the store says where the first release has parked states.
+    unknown = left.damaged.union(contents.replicas if contents.is_format_1 else ()) - left.nodes
+    if lacking or unknown:
+        where = _listed(dict.fromkeys(unknown, ()) | lacking)
+        damaged = f" (parked/ of {', '.join(sorted(left.damaged))} is damaged)" if left.damaged else ""
+        if not force:
+            raise CommandFailed(
+                "nothing was restored, because the latest states of singletons or partitions of entities may be parked in "
+                f"directories that were not read{damaged}: {where}. Name the data directories of these nodes too. If they are "
+                "lost, use --force: what was not saved is then lost, and everything continues from its last checkpoint"
+            )
+        typer.echo(
+            f"quorate: states that may have been parked on these nodes are lost{damaged}: {where}", err=True
+        )
+    if where := _listed({node: names for node, names in latest.items() if node not in lacking}):
+        typer.echo(
+            "quorate: these ran on nodes that have no data directory in the cluster, so they continue from what they had "
+            f"saved: {where}",
+            err=True,
+        )
+    _warn_of_earlier_states(contents, without=left.nodes)
 
 
 async def _found_with_states(
-    contents: "Contents", source: Path, states_file: Path | None, data_dir: Path, name: str
+    contents: "Contents",
+    source: Path,
+    states_file: Path | None,
+    data_dir: Path,
+    name: str,
+    left: "LeftStates | None" = None,
 ) -> dict[str, object]:
     """`found_cluster`, with the replica of `states="voters"` in `states_file`, or else in the directory `source`.
 
@@ -248,7 +349,7 @@ async def _found_with_states(
     if not floor:
         if states_file is not None:
             typer.echo(f"quorate: {source} has all states itself, so {states_file} is not used", err=True)
-        return await found_cluster(contents, data_dir, name)
+        return await found_cluster(contents, data_dir, name, left)
     file, named = states_file or source / replica.FILE, machine.get(journal.CLUSTER)
     try:
         replica.check_file(file, contents.cluster_id or (named.value if named else b""), floor)
@@ -260,19 +361,18 @@ async def _found_with_states(
             f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",
             err=True,
         )
-        return await found_cluster(contents, data_dir, name)
+        return await found_cluster(contents, data_dir, name, left)
     kept = [
         replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item
         for item in machine.range(b"")
         if not item.session and not item.key.startswith((journal.RECORDS, journal.CLUSTER))
     ]
-    found = await found_cluster(await contents_of(kept, revision), data_dir, name)
-    mark = replica.Mark((await read_contents(data_dir, True)).cluster_id, revision)
-    try:
+
+    def write_replica(cluster_id: bytes) -> None:
+        mark = replica.Mark(cluster_id, revision)
         replica.restore_file(file, data_dir / replica.FILE, floor, machine.range(journal.RECORDS), mark)
-    except OSError as error:
-        raise CommandFailed(f"{error}. Run this command again with an empty directory") from error
-    return found
+
+    return await found_cluster(await contents_of(kept, revision), data_dir, name, left, write_replica)
 
 
 async def _copy(
@@ -310,33 +410,50 @@ async def _copy(
 
 def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
     """Raise `CommandFailed` if the store may lack the latest states of singletons. Warn if it may lack earlier ones."""
-    if not force and (where := _states_on_nodes(contents, latest=True)):
+    if not force and contents.is_format_1:
+        raise CommandFailed(
+            "nothing was copied, because this directory is of the first release, whose store does not say where states are "
+            "parked. Start all nodes with this version, wait until their singletons run, and drain them at the same time. Or "
+            "use `quorate restore` with all their directories. With --force, singletons continue from their last checkpoints"
+        )
+    if not force and (where := _listed(_possibly_left(contents, latest=True))):
         advice = (
             "A backup has only the checkpoints of what was running"
             if of_backup
             else "Start the nodes again, wait until these run, and drain all nodes at the same time. States over 1 MiB remain listed, "
-            "and so may partitions whose node was once killed"
+            "and so may partitions whose node was once killed. From data directories to a new one, `quorate restore` takes "
+            "parked states along"
         )
         raise CommandFailed(
             f"nothing was copied, because the latest states of some singletons or partitions of entities may not be in the store: "
             f"{where}. {advice}. With --force, they continue from their last checkpoints"
         )
-    if where := _states_on_nodes(contents, latest=False):
+    _warn_of_earlier_states(contents)
+
+
+def _warn_of_earlier_states(contents: "Contents", without: Container[str] = ()) -> None:
+    if where := _listed(_possibly_left(contents, latest=False, without=without)):
         typer.echo(
             f"quorate: earlier owners were killed or cut off. If they have left states for `reconcile`, those are not copied: {where}",
             err=True,
         )
 
 
-def _states_on_nodes(contents: "Contents", *, latest: bool) -> str:
-    from quorate.registry.records.keys import CHECKPOINTS, HISTORIES  # slow to import
-    from quorate.registry.records.singleton_records import states_on_nodes
+def _possibly_left(
+    contents: "Contents", *, latest: bool, without: Container[str] = ()
+) -> dict[str, list[object]]:
+    from quorate.registry.records.left_states import possibly_left  # slow to import
 
-    left = states_on_nodes(
-        [*contents.machine.range(HISTORIES), *contents.machine.range(CHECKPOINTS)], latest=latest
-    )
+    return possibly_left(contents.machine.range(b""), latest=latest, without=without)
+
+
+def _listed(left: Mapping[str, Sequence[object]]) -> str:
+    """By node: the number of singletons, and the first names."""
     return "; ".join(
-        f"{len(names):,} on {node}, such as {names[0]!r}" for node, names in sorted(left.items())
+        f"{len(names):,} on {node}, such as {', '.join(map(repr, names[:NAMED]))}"
+        if names
+        else f"any on {node}"
+        for node, names in sorted(left.items())
     )
 
 

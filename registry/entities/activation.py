@@ -18,7 +18,7 @@ from .checkpoints import Checkpoints
 from .held_process import HeldProcess
 from .pacer import Pacer
 from .reminders import Reminders
-from .singleton import Parked, Singleton
+from .singleton import LastSave, Parked, Singleton
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Surroundings:
     siblings: set[object]  # the partitions of this class that run on the node
     backlog: Backlog
     pacer: Pacer
-    task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
+    task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
     encode_state: Callable[[object, str], bytes]
     decode_state: Callable[[bytes], object]
     ref: Callable[[bytes], Ref[Any]]  # by the encoded key of an entity
@@ -215,6 +215,7 @@ class Activation(HeldProcess):
         return (
             self.begun
             and self.stopping is None
+            and self.retiring is None
             and control is not None
             and control.at_rest
             and not control.dependents
@@ -240,23 +241,29 @@ class Activation(HeldProcess):
         data = None if state is None else self._around.encode_state(state, "checkpoint")
         await self._checkpoints.save(self.key, self.saved, data)
 
+    def last_save(self) -> LastSave:
+        return LastSave(self.saved.state)
+
     async def retire(self, fence: int) -> None:
         """See `Singleton.retire`."""
-        if fence != self.fence or not self._around.gate():
+        if fence != self.fence or self.server is None or not self._around.gate():
             raise ClaimLost(self.term, fence)
-        if not self.retired:
-            await self.delete(self._erase)
-            self.refuses = not self.begun
-            self._keeper.entity_retired(self)
+        await self.delete(self._retire, self._around.task)
+
+    async def _retire(self) -> None:
+        try:
+            await self._erase()
+        finally:
+            if self.retired:
+                self.refuses = not self.begun
+                self._keeper.entity_retired(self)
 
     async def _erase(self) -> None:
         """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
-        server = self.server
-        if server is None:  # it has exited
-            raise ClaimLost(self.term, self.fence)
+        assert self.server is not None  # the partition keeps it while this is in progress
         await self._checkpoints.save(self.key, self.saved, None)
-        # Both go on if the process exits meanwhile.
-        for pending in (server._quorate_erase(), self._around.reminders.cancel(self.key, None)):
+        self.deleted()
+        for pending in (self.server._quorate_erase(), self._around.reminders.cancel(self.key, None)):
             if pending is not None:
                 await pending.result()
 

@@ -3,8 +3,8 @@
 Only the owner of a partition writes them, so while this node is the owner, its own copy is exact. Each record begins with the
 fence of the owner that wrote it.
 
-An owner that is cut off may leave later states than those in the store. They are saved when it is back, if no other owner has
-changed the entity since. So while there may be such states, a deletion leaves an empty record.
+An owner that is cut off may leave later states than those in the store. They are saved when it is back, if the store still has
+exactly the record that they were based on. So while there may be such states, a deletion leaves an empty record.
 """
 
 import asyncio
@@ -103,17 +103,13 @@ class Checkpoints:
         return [state, saved.revision, self._fence(), saved.is_state(state)]
 
     async def adopt(self, key: bytes, left: list[Any]) -> bool:
-        """Save a state that was `left`, unless another owner has changed the entity since. Raises as `save` does.
+        """Save a state that was `left`, if it was based on the present record. Raises as `save` does.
 
         Returns whether the store has that state.
         """
-        saved, (state, revision, fence, *_) = self.read(key), left
-
-        def unchanged_since() -> bool:
-            return saved.last is None or revision == saved.revision or fence == _fence_in(saved.last)
-
+        saved, (state, revision, *_) = self.read(key), left
         if not saved.is_state(state):
-            await self.save(key, saved, state, unchanged_since)
+            await self.save(key, saved, state, lambda: revision == saved.revision)
         return saved.is_state(state)
 
     def empty(self) -> list[bytes]:

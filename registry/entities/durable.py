@@ -8,19 +8,31 @@
 The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
 """
 
+from asyncio import Future
 from collections.abc import Awaitable, Callable
-from functools import wraps
+from contextlib import suppress
+from functools import partial, wraps
 from inspect import isawaitable
 from types import CoroutineType
 from typing import Any
 
-from quorate.core import CallerError, CallRejected, Exit, call_method
+from quorate.core import (
+    CalleeExited,
+    CallerError,
+    CallRejected,
+    Exit,
+    ProcessControl,
+    call_method,
+    current_log,
+)
 from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import LOGGER
 from quorate.registry.states.owned import Pending
 
-from .singleton import Singleton
+from .reminders import Unsaved
+from .singleton import LastSave, Singleton
 from .stored_state import CURRENT_MESSAGE, Message, StoredState
-from .versions import Versioned, require_readable
+from .versions import Versioned, require_readable, unmarked
 
 
 class Durable(Singleton[Any]):
@@ -46,9 +58,9 @@ class Durable(Singleton[Any]):
     def _quorate_saved_at(self) -> float | None:
         return None if self._quorate_stored is None else self._quorate_stored._saved_at
 
-    async def retire(self) -> None:
-        await super().retire()
-        self.state._retired = ClaimLost(self.name, self.fence)
+    def _quorate_retired(self) -> None:
+        if self._quorate_stored is not None:
+            self._quorate_stored._retired = ClaimLost(self.name, self.fence)
 
     async def _quorate_take_over(self, state: object) -> None:
         keeper, kernel, pid = self._quorate_host(), self._quorate_cell.kernel, self.pid
@@ -58,6 +70,7 @@ class Durable(Singleton[Any]):
             kernel.codec,
             kernel.clock,
             lambda: not kernel.has_ended(pid),
+            partial(_refused, self._quorate_cell.need_control()),
         )
         await stored._load()
         self._quorate_stored = stored
@@ -67,6 +80,14 @@ class Durable(Singleton[Any]):
             await super(Durable, self)._quorate_take_over(state)
 
         await _saved(stored, begin())
+
+    async def _quorate_save(self) -> None:
+        if self.state._changing and self._quorate_cell.current_request() is not None:
+            # The changes of a message belong together.
+            await self._quorate_cell.need_control().run(lambda _: self.state._write(), concurrent=True)
+        else:
+            self.state._write()
+        await self.state._written()
 
     async def _quorate_upgrade(self, stored: StoredState) -> None:
         version = stored._version()
@@ -88,12 +109,24 @@ class Durable(Singleton[Any]):
             await stored._saved()
         if self.state_version and not self._quorate_host().key:
             # A singleton's version moves with it, so that a node with an older class can refuse the move.
+            if type(state) is LastSave:
+                state = unmarked(state.decoded(self))
             return Versioned(state, self.state_version)
         return state
 
     def _quorate_erase(self) -> Pending[None]:
-        self.state._retired = ClaimLost(self.name, self.fence)
         return self.state._owned.erase(self._quorate_host().key)
+
+
+def _refused(control: ProcessControl, error: Exception) -> None:
+    """The store will never have what is in memory. So the process crashes, before its next message at the latest."""
+
+    def crash(server: Durable) -> None:
+        current_log(LOGGER).error("%r cannot save its state, so it stops: %s", server.name, error)
+        raise Exit(error)
+
+    with suppress(CalleeExited):
+        control.submit(crash, concurrent=True).add_done_callback(Future.exception)  # nobody waits for it
 
 
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -126,4 +159,4 @@ async def _saved(state: StoredState, work: Awaitable[Any], told: tuple[type[Exce
             if replies:
                 await state._saved()
         except told as error:  # the process cannot go on, because its state is not that of the store
-            raise Exit(error) from error
+            raise Unsaved(error) from error

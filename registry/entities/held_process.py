@@ -1,22 +1,26 @@
 """How a server that belongs to the cluster is stopped: its messages are held, and it hands over its state."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import isawaitable
 from typing import Any
 
-from quorate.core import Clock, EncodeError, Pid, ProcessControl, ProcessNode, sleep, timeout
+from quorate.core import Clock, EncodeError, Pid, ProcessControl, ProcessNode, QuorateError, sleep, timeout
+from quorate.registry.states.owned import Pending
 
 from .pacer import Countdown, Pacer
 from .schedule import Work
-from .singleton import Singleton, finish_release, release
+from .singleton import LastSave, Singleton, finish_release, release
 from .versions import marked
 
 HOLD_S = 0.1  # while reentrant calls are in progress, other messages are held for this long ...
 OPEN_S = 0.9  # ... and then handled for this long
 LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
+INTERRUPTED = (
+    "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
+)
 
 
 class HandOverTooSlow(TimeoutError):
@@ -32,6 +36,8 @@ class Handed:
 
     @classmethod
     def of(cls, state: object, encode: Callable[[object], bytes]) -> "Handed":
+        if type(state) is LastSave:
+            return cls(state, state.data or encode(None))
         try:
             return cls(state, encode(state))
         except EncodeError as error:
@@ -54,7 +60,7 @@ class HeldProcess:
         self.control: ProcessControl | None = None
         self.draining = False  # it hands over as soon as the message in progress is done
         self.retired = False  # it has deleted its state
-        self.retiring = 0  # calls of `retire` in progress
+        self.retiring: Pending[None] | None = None  # the deletion, while it is in progress
         self._held_at = 0.0  # since when no further message begins
         self._handing: asyncio.Future[Handed] | None = None  # while `hand_over` runs
         self._begun: Handed | Awaitable[object] | None = None  # by `hand_over_now`
@@ -68,17 +74,55 @@ class HeldProcess:
         """Whether a checkpoint may begin. After `retire`, it would bring the state back, or be deleted although it succeeded."""
         return not (self.retired or self.retiring)
 
-    async def delete(self, deletion: Callable[[], Awaitable[object]]) -> None:
-        """Carry out `Singleton.retire`. If the deletion succeeds, no further message or job begins."""
-        self.retiring += 1
-        try:
-            await deletion()
-        finally:
-            self.retiring -= 1
+    @property
+    def interrupted(self) -> bool:
+        """Whether what `hand_over` returns may have half of a message's changes. Then it must not replace a checkpoint."""
+        server, control = self.server, self.control
+        return server is not None and server._quorate_hands_over and control is not None and control.cut_off
+
+    async def delete(
+        self,
+        deletion: Callable[[], Awaitable[object]],
+        task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
+    ) -> None:
+        """Carry out `Singleton.retire`, in a `task` of the node. It goes on if the caller is cancelled, and no message begins meanwhile.
+
+        `deletion` calls `deleted` as soon as there is no way back.
+        """
+        control = self.control
+        assert control is not None
+
+        async def delete(*, was_suspended: bool) -> Exception | None:
+            try:
+                await deletion()
+            except QuorateError as error:
+                return error
+            finally:
+                self.retiring = None
+                if not was_suspended:
+                    control.resume()
+            return None
+
+        if self.retiring is None and not self.retired:
+            self.retiring = Pending(task(delete(was_suspended=control.suspended)))
+            control.suspend()  # `hold` belongs to a move, which may begin or end meanwhile
+        if self.retiring is not None:
+            await self.retiring.result()
+
+    def deleted(self) -> None:
+        """The state is deleted: nothing more is saved, and no further message or job begins."""
         self.retired = True
         self.hold_jobs()
+        if self.server is not None:
+            self.server._quorate_retired()
         if self.control is not None:
             self.control.hold()
+
+    async def not_retiring(self) -> None:
+        """Wait until no deletion is in progress."""
+        if self.retiring is not None:
+            with suppress(QuorateError):
+                await self.retiring.result()
 
     async def hold(
         self,
@@ -238,6 +282,9 @@ class HeldProcess:
         control.hold()
         control.dependents.end()
         control.dependents.exempt()
+        assert self.server is not None
+        if not self.server._quorate_hands_over:
+            return Handed.of(self.server._quorate_host().last_save(), encode)
         result = control.run_now(lambda server: server.hand_over())
         if isawaitable(result):
             self._begun = result
@@ -266,6 +313,7 @@ class HeldProcess:
         async def hand(server: Singleton[Any]) -> Handed:
             if begun is not None:
                 return Handed.of(await finish_release(server, control, begun), encode)
+            await self.not_retiring()
             return Handed.of(None if self.retired else await release(server, control), encode)
 
         countdown = Countdown(pacer, patience_s())

@@ -42,10 +42,10 @@ from quorate.registry.routing.messages import RECONCILE, REMINDER
 
 from .activation import Activation, Passed, Surroundings
 from .checkpoints import Checkpoints, require_small
-from .held_process import Handed, HandOverTooSlow
+from .held_process import INTERRUPTED, Handed, HandOverTooSlow
 from .pacer import Countdown
 from .reminders import Due
-from .singleton import Parked, Singleton, begin, gated
+from .singleton import LastSave, Parked, Singleton, begin, gated
 from .versions import require_readable, version_of
 
 SAVED = "saved"  # the exit reason of an entity that was stopped after its state was saved
@@ -221,7 +221,7 @@ class Partition(Singleton[Left]):
 
     def entity_exited(self, entity: Activation, reason: object) -> None:
         """The process of an entity is dead. It is over when everything that it has started is, too."""
-        if entity.control is not None and entity.control.dependents:
+        if entity.retiring or (entity.control is not None and entity.control.dependents):
             self.around.task(self._last_down(entity, reason))
         else:
             self._gone(entity, reason)
@@ -229,6 +229,7 @@ class Partition(Singleton[Left]):
     async def _last_down(self, entity: Activation, reason: object) -> None:
         if entity.control is not None and entity.control.dependents is not None:
             await entity.control.dependents.ended()
+        await entity.not_retiring()
         self._gone(entity, reason)
 
     def _gone(self, entity: Activation, reason: object) -> None:
@@ -312,9 +313,8 @@ class Partition(Singleton[Left]):
                 self._end(entity)
             return
         try:
-            data = self._encoded(entity, handed)
-            if not self.checkpoints.has(entity.saved, data):
-                await self.checkpoints.save(entity.key, entity.saved, data)
+            if self._is_unsaved(entity, handed):
+                await self.checkpoints.save(entity.key, entity.saved, self._encoded(entity, handed))
         except (ClaimLost, StoreError, EncodeError, TooLarge) as error:
             if self.around.gate():
                 await self._take_back(entity, handed, error)
@@ -366,7 +366,13 @@ class Partition(Singleton[Left]):
         if not entity.begun or entity.retired:
             return Handed(None, b"")
         handed = await entity.hand_over(around.pacer, lambda: limit_s, self._encode)
-        return Handed(None, b"") if entity.retired else handed
+        if entity.retired:
+            return Handed(None, b"")
+        if not entity.interrupted:
+            return handed
+        if handed.outcome != entity.saved.state:
+            entity.log.warning(INTERRUPTED, self._name(entity))
+        return Handed.of(entity.last_save(), self._encode)
 
     def _encode(self, state: object) -> bytes:
         return self.around.encode_state(state, "the result of hand_over")
@@ -443,6 +449,8 @@ class Partition(Singleton[Left]):
 
     async def _adopt_one(self, key: bytes, one: list[Any], level: int) -> None:
         name = self.around.describe(key)
+        if one[0] is None and not self.around.kind._quorate_hands_over:
+            return  # left by a version that took the lack of `hand_over` for a deletion
         try:
             if key in self._adopting:
                 adopted = await self.checkpoints.adopt(key, one)
@@ -532,13 +540,15 @@ class Partition(Singleton[Left]):
         """A faster `_leave`, for the usual entity. Returns False if it has to wait for something; then `_leave` does the rest."""
         if not (self.around.kind._quorate_stops_plainly and entity.rests() and entity.may_save):
             return False
+        if entity.interrupted:
+            return False
         try:
             if (handed := entity.hand_over_now(self._encode)) is None:
                 return False
-            if self._is_unsaved(entity, data := self._encoded(entity, handed)):
+            if self._is_unsaved(entity, handed):
                 if self.around.gate():
                     return False
-                self._leave_state(entity, data)
+                self._leave_state(entity, self._encoded(entity, handed))
         except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises; the other entities have to stop
             self._lost(entity, error)
             if isinstance(error, KeyboardInterrupt):
@@ -550,11 +560,9 @@ class Partition(Singleton[Left]):
         """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""
         try:
             handed = await self._state_of(entity, limit_s)
-            if entity.begun:
+            if entity.begun and self._is_unsaved(entity, handed):
                 data = self._encoded(entity, handed)
-                if self._is_unsaved(entity, data) and not await self._is_saved(
-                    entity, data, limit_s * SHORT_PART
-                ):
+                if not await self._is_saved(entity, data, limit_s * SHORT_PART):
                     self._leave_state(entity, data)
         except CalleeExited:
             return  # its last checkpoint counts
@@ -562,8 +570,11 @@ class Partition(Singleton[Left]):
             self._lost(entity, error)
         self._end(entity)
 
-    def _is_unsaved(self, entity: Activation, data: bytes | None) -> bool:
-        return not self.checkpoints.has(entity.saved, data)
+    def _is_unsaved(self, entity: Activation, handed: Handed) -> bool:
+        """Raises `EncodeError` and `TooLarge`."""
+        if type(handed.state) is LastSave:
+            return False
+        return not self.checkpoints.has(entity.saved, self._encoded(entity, handed))
 
     async def _is_saved(self, entity: Activation, data: bytes | None, limit_s: float) -> bool:
         """Save a state, within a time limit. Returns False if that did not succeed. Raises `TooLarge`."""

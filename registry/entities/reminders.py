@@ -2,6 +2,9 @@
 
 The coordination store keeps them. The owner of a singleton or a partition loads them when it starts, and delivers each as a message
 when it is due. A reminder is deleted, or set to its next time, when its method has returned. So it runs at least once.
+
+A reminder that is replaced while its method runs, or by a start after it has come due, is still owed. It is kept under a second name
+(`OWED`) until it was handled.
 """
 
 import asyncio
@@ -23,6 +26,7 @@ UNDER_WAY = 8  # reminders of one owner that are being handled, before further o
 UNDER_WAY_S = 1.0  # ... for this long at most
 REMINDER_BYTES = 16 * 1024  # of its name and its arguments
 LATEST = 2.0**36  # in seconds since 1970; two thousand years from now
+OWED = "\0owed"  # at the end of a name
 AT_ONCE = 500  # reminders that are loaded in one turn of the loop
 
 
@@ -43,6 +47,7 @@ class Reminder:
     tries: int = 0
     until: float = 0.0
     waits: bool = field(default=False, init=False)  # it is in the heap
+    runs: bool = field(default=False, init=False)  # its method is in progress
 
     @property
     def at(self) -> datetime:
@@ -51,6 +56,11 @@ class Reminder:
     @property
     def is_for_a_time(self) -> bool:
         return self.longest_s is None and not self.until
+
+    def repeats(self, other: "Reminder") -> bool:
+        """Whether both make the same call with the same period."""
+        same = (self.method, self.arguments, self.every_s) == (other.method, other.arguments, other.every_s)
+        return same and self.every_s is not None
 
     def left_s(self, now: float) -> float:
         """How long it has to wait. Negative if it is overdue."""
@@ -71,10 +81,10 @@ class Reminder:
         delay_s = min(MAX_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.tries, 16))
         return replace(self, tries=self.tries + 1, until=now + delay_s)
 
-    def encode(self) -> bytes:
-        return pack(
-            [self.method, self.arguments, self.due, self.every_s, self.longest_s, self.tries, self.until]
-        )
+    def encode(self, name: str) -> bytes:
+        """The record of the reminder under this name. One that is owed does not repeat."""
+        every_s = None if name.endswith(OWED) else self.every_s
+        return pack([self.method, self.arguments, self.due, every_s, self.longest_s, self.tries, self.until])
 
 
 def first_time(now: float, after_s: float | None, at: datetime | None, every_s: float | None) -> float:
@@ -95,6 +105,10 @@ def first_time(now: float, after_s: float | None, at: datetime | None, every_s: 
     if not 0 <= at.timestamp() < LATEST:
         raise ValueError(f"{at} is too far from now for a reminder")
     return at.timestamp()
+
+
+class Unsaved(Exit):
+    """Ends a process that could not save the changes of its message. So that message does not count as handled."""
 
 
 class Due:
@@ -123,7 +137,14 @@ class Due:
         if not self.current:
             return
         try:
-            made = await call(reminder)
+            reminder.runs = True
+            try:
+                made = await call(reminder)
+            finally:
+                reminder.runs = False
+        except Unsaved:
+            await reminders.handled(reminder, reminder.postponed)
+            raise
         except Exit:  # on purpose
             await reminders.handled(reminder, reminder.following)
             raise
@@ -166,9 +187,11 @@ class Reminders:
     async def of(self, key: bytes) -> Mapping[str, Reminder]:
         if self._loading is not None:
             await self._loading.result()
-        return self._by_key.get(key, {})
+        own = self._by_key.get(key, {})
+        return {name: reminder for name, reminder in own.items() if not name.endswith(OWED)}
 
-    async def set(self, reminder: Reminder) -> None:
+    async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
+        """Set a reminder. `starts`: its object is starting. `timed`: it has a first time, and not only a period."""
         size = len(reminder.name) + len(reminder.arguments)
         if size > REMINDER_BYTES:
             raise TooLarge(
@@ -176,15 +199,31 @@ class Reminders:
                 size_bytes=size,
                 limit_bytes=REMINDER_BYTES,
             )
+
+        def changes() -> dict[str, Reminder | None]:
+            own, name = self._by_key.get(reminder.key, {}), reminder.name
+            earlier, owed = own.get(name), own.get(name + OWED)
+            if earlier is not None:
+                if starts and not timed and earlier.repeats(reminder):
+                    return {}
+                if earlier.runs or (starts and (not earlier.waits or earlier.due <= self._clock.wall())):
+                    return {name + OWED: earlier, name: reminder}
+            if owed is not None and not (starts or owed.runs):
+                return {name + OWED: None, name: reminder}
+            return {name: reminder}
+
         await self.load().result()
-        await self._change(reminder.key, lambda: {reminder.name: reminder}).result()
+        await self._change(reminder.key, changes).result()
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
         """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any."""
         if self._loading is None:
             return None
         return self._change(
-            key, lambda: {one: None for one in self._by_key.get(key, {}) if name in (None, one)}
+            key,
+            lambda: {
+                one: None for one in self._by_key.get(key, {}) if name in (None, one.removesuffix(OWED))
+            },
         )
 
     # For deliveries
@@ -218,9 +257,7 @@ class Reminders:
 
         async def attempt() -> None:
             if new := changes():
-                parts = {
-                    pack([key, name]): None if one is None else one.encode() for name, one in new.items()
-                }
+                parts = {pack([key, name]): one.encode(name) if one else None for name, one in new.items()}
                 await self._owned.save_reminders(parts)
             for name, reminder in new.items():
                 self._put(key, name, reminder)
@@ -233,7 +270,10 @@ class Reminders:
         if reminder is not None:
             own[name] = reminder
             self._count += 1
-            self._schedule(reminder)
+            if reminder.name == name:
+                self._schedule(reminder)
+            else:  # it is owed now, and already on its way
+                reminder.name, reminder.every_s = name, None
         elif not own:
             del self._by_key[key]
         if len(self._heap) > 2 * self._count + UNDER_WAY:

@@ -263,12 +263,13 @@ async def apart(begin: Callable[[], Awaitable[object]]) -> None:
 async def run_job(
     name: str,
     method: Callable[..., Awaitable[object]],
+    save: Callable[[], Awaitable[None]],
     schedule: Schedule,
     memory: Memory,
     work: Work,
     clock: Clock,
 ) -> None:
-    """Run a job at its times, for ever."""
+    """Run a job at its times, for ever. A run counts as done when `save` has made its changes durable."""
     job, takes_time = job_id(name, schedule), bool(signature(method).parameters)
     kept = schedule.missed != "skip"
     recorded, now = memory.job_done(job) if kept else None, clock.wall()
@@ -286,6 +287,7 @@ async def run_job(
                 "the job %s has failed, and runs again at its next time", name, exc_info=error
             )
         if kept and schedule.repeat:
+            await save()
             await memory.set_job_done(job, times.recorded)
 
     if kept and recorded is None:

@@ -68,6 +68,7 @@ State = TypeVar("State")
 
 # The fence of the state that this code, called by `reconcile`, merges.
 _MERGED: ContextVar[int | None] = ContextVar("merged", default=None)
+_HOOKS = ("take_over", "hand_over", "reconcile", "checkpoint")  # no other process can call them
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +81,27 @@ class Parked(Generic[State]):
     A state is not offered if it contains nothing but that checkpoint. Nor is it offered if the living owner
     has done nothing yet; then the singleton restarts, and takes over that state. It may be offered more than
     once if the owner dies right after `reconcile`; `fence` and `node` say whether it was seen before.
+
+    If it was `interrupted`, the owner was stopped in the middle of a message, so the state may have half of its changes.
     """
 
     state: State
     fence: int
     node: str
     base: State | None = None
+    interrupted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class LastSave:
+    """Takes the place of the result of `hand_over` in a class that has none: the last checkpoint, encoded, stands."""
+
+    data: bytes | None
+
+    def decoded(self, server: "Singleton[Any]") -> object:
+        return (
+            None if self.data is None else server._quorate_cell.kernel.codec.decode(self.data, limited=False)
+        )
 
 
 class HostServices(Protocol):
@@ -101,6 +117,8 @@ class HostServices(Protocol):
     def reminders(self, fence: int) -> Reminders: ...
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
+
+    def last_save(self) -> LastSave: ...
 
     async def retire(self, fence: int) -> None: ...
 
@@ -152,6 +170,8 @@ class Singleton(GenServer, Generic[State]):
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
+    _quorate_hands_over: ClassVar[bool] = False  # the same for `hand_over`
+    _quorate_reconciles: ClassVar[bool] = False  # the same for `reconcile`
     _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
     _quorate_stops_plainly: ClassVar[bool] = False  # a stop needs only `hand_over`, which is no `async def`
     _quorate_checkpoint_version: ClassVar[int] = 0
@@ -159,21 +179,29 @@ class Singleton(GenServer, Generic[State]):
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
     _quorate_checkpoint_at: float | None = None
+    _quorate_takes_over = False  # `take_over` is in progress
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         if name is not None:
             cls._quorate_name = _checked_name(name)
-        methods = {
-            name: method for name, method in cls._quorate_methods.items() if not hasattr(Singleton, name)
-        }
         cls._quorate_jobs = schedules_of(cls)
-        cls._quorate_runs = cls.run is not Singleton.run
+        cls._quorate_runs = (
+            cls.run is not Singleton.run and callable(cls.run) and not _needed_arguments.__wrapped__(cls.run)
+        )
+        cls._quorate_hands_over = cls.hand_over is not Singleton.hand_over
+        cls._quorate_reconciles = cls.reconcile is not Singleton.reconcile
+        hooks = (*_HOOKS, "run") if cls._quorate_runs else _HOOKS
+        methods = {
+            name: method
+            for name, method in cls._quorate_methods.items()
+            if name not in hooks and method is not getattr(Singleton, name, None)
+        }
         if type(cls.state_version) is not int or cls.state_version < 0:
             raise TypeError(
                 f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
             )
-        if cls.partitioned and cls.reconcile is not Singleton.reconcile:
+        if cls.partitioned and cls._quorate_reconciles:
             raise TypeError(
                 f"{cls.__qualname__} is partitioned, so its reconcile would never be called; remove one of the two"
             )
@@ -194,7 +222,7 @@ class Singleton(GenServer, Generic[State]):
     def take_over(self, state: State | None) -> Awaitable[None] | None:
         """Start or continue with `state`.
 
-        That is what `hand_over` returned, or the last checkpoint; None if there never was any. Also called on
+        That is the last checkpoint, or what `hand_over` returned later; None if there never was any. Also called on
         the same instance if a handoff was called off. May be `async def`. No message is handled before it has
         returned. If it raises, the singleton is started again after a delay.
         """
@@ -204,14 +232,18 @@ class Singleton(GenServer, Generic[State]):
         """The work that the singleton does by itself, often a loop. It runs beside the handlers, once `take_over` has returned.
 
         It is cancelled before `hand_over` is called, or when the node has lost its session. If it raises, the singleton is started again.
+        A `run` that needs arguments is an ordinary method, for callers.
         """
 
     def hand_over(self) -> Awaitable[State] | State | None:
         """Return the state, for the next owner or to be parked. May be `async def`. Must have no external effects.
 
+        The result replaces the last checkpoint, and None deletes it. If a class does not define this method, its last
+        checkpoint stands. So it does if this raises.
+
         No message is in progress: those that took too long were cancelled (after 30 s; after 5 s if the node
-        stops; immediately if it has lost its session). If this raises, the singleton is started again from
-        its last checkpoint.
+        stops; immediately if it has lost its session). After that, the state may have half of a message's changes. So
+        it goes only to `reconcile`, and the last checkpoint stands. `@reentrant` calls, jobs and `run` do not count as messages here.
         """
         return None
 
@@ -261,6 +293,9 @@ class Singleton(GenServer, Generic[State]):
         `name`, which by default is that of the method. When this returns, the store has it. The call is made at least once: again
         if the method raises, or if its node dies before the store knows of its end.
 
+        A start only makes sure of a reminder. So in `take_over`, and until the first message, an earlier reminder that is due is still
+        delivered, and a periodic one that is set again unchanged keeps its time.
+
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
         """
         keeper, kernel, called = (
@@ -278,7 +313,10 @@ class Singleton(GenServer, Generic[State]):
         reminder = Reminder(
             keeper.key, name or called, called, arguments, due, every_s, None if at else due - now
         )
-        await keeper.reminders(self.fence).set(reminder)
+        control = self._quorate_cell.control
+        starts = self._quorate_takes_over or (control is not None and not control.used)
+        timed = after_s is not None or at is not None
+        await keeper.reminders(self.fence).set(reminder, starts=starts, timed=timed)
 
     async def cancel_reminder(self, name: str | Callable[..., object]) -> None:
         """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`."""
@@ -299,7 +337,7 @@ class Singleton(GenServer, Generic[State]):
         When this returns, the store has recorded it, no further message begins, and `checkpoint` raises `ClaimLost`. Calls in
         progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Later calls to a singleton raise `NoProcess`; a
         later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
-        and `OutcomeUnknown`.
+        and `OutcomeUnknown`. Cancelling the caller does not undo it.
         """
         await self._quorate_host("retire").retire(self.fence)
 
@@ -314,8 +352,16 @@ class Singleton(GenServer, Generic[State]):
             await result
 
     async def _quorate_hand_over(self) -> object:
+        if not self._quorate_hands_over:
+            return self._quorate_host().last_save()
         result = self.hand_over()
         return marked(self, await result if isawaitable(result) else result)
+
+    async def _quorate_save(self) -> None:
+        """Wait until the state store has what was changed so far. Raises if it never will."""
+
+    def _quorate_retired(self) -> None:
+        """Nothing may be saved any more."""
 
     def _quorate_erase(self) -> Pending[None] | None:
         """Begin to delete what an entity has in the state store."""
@@ -399,12 +445,12 @@ def check_singleton(kind: object, exports: Exports | None = None) -> type[Single
 
 
 @lru_cache(maxsize=1000)
-def _needed_arguments(init: Callable[..., None]) -> tuple[str, ...]:
-    """The arguments without which an `__init__` cannot be called. Slow, so the result is kept.
+def _needed_arguments(method: Callable[..., object]) -> tuple[str, ...]:
+    """The arguments without which a method cannot be called. Slow, so the result is kept.
 
     (The class itself is not: a program may create classes that refer to much else.)
     """
-    parameters = list(signature(init).parameters.values())[1:]
+    parameters = list(signature(method).parameters.values())[1:]
     return tuple(
         one.name
         for one in parameters
@@ -455,7 +501,9 @@ def begin(server: Singleton[Any], state: object, control: ProcessControl) -> Awa
 
 
 async def _take_over(server: Singleton[Any], state: object, control: ProcessControl) -> None:
-    await server._quorate_take_over(state)
+    server._quorate_takes_over = True
+    await server._quorate_take_over(state.decoded(server) if type(state) is LastSave else state)
+    del server._quorate_takes_over
     if control.dependents is not None:
         control.dependents.used = bool(control.dependents)  # what has ended already was part of `take_over`
     tasks, keeper = server.process.tasks, server._quorate_keeper
@@ -466,7 +514,8 @@ async def _take_over(server: Singleton[Any], state: object, control: ProcessCont
         server._quorate_work = work
         for name, schedule in type(server)._quorate_jobs.items():
             assert keeper is not None
-            await tasks.run(run_job, name, getattr(server, name), schedule, keeper, work, clock)
+            job = getattr(server, name)
+            await tasks.run(run_job, name, job, server._quorate_save, schedule, keeper, work, clock)
 
 
 async def _run(server: Singleton[Any]) -> None:

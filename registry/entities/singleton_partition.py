@@ -33,6 +33,7 @@ from quorate.registry.routing.route_machine import HELD_LIMIT
 
 from .activation import Activation, Passed
 from .durable import Durable
+from .held_process import Handed
 from .partition import RETIRED, RETRY_S, SAVED, SOON_S, Left, Partition
 from .schedule import job_id
 from .singleton import Parked
@@ -105,6 +106,7 @@ class PartitionedSingleton(Activation):
         if want is not None:
             put = Put(WANTS + self.key, encode_spec(self._around.codec, replace(want, removed=True)))
             await self.partition.write([self._exists()], [put])
+        self.deleted()
 
     def _exists(self) -> Compare:
         return created_at(WANTS + self.key, self.created)
@@ -340,11 +342,11 @@ class SingletonPartition(Partition):
             else:
                 await self._leave(entity, self.around.patience_s())
 
-    def _is_unsaved(self, entity: Activation, data: bytes | None) -> bool:
+    def _is_unsaved(self, entity: Activation, handed: Handed) -> bool:
         """The state of an unused singleton must not replace one that an earlier owner may have left."""
         assert isinstance(entity, PartitionedSingleton)
         yields = entity.is_unused() and not entity.saved.in_doubt and self.around.may_lack()
-        return not yields and super()._is_unsaved(entity, data)
+        return not yields and super()._is_unsaved(entity, handed)
 
     def _gone(self, entity: Activation, reason: object) -> None:
         if entity.begun and not entity.ending and self._active.get(entity.key) is entity:

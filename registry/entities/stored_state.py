@@ -93,8 +93,15 @@ class StoredState:
     """
 
     def __init__(
-        self, owned: Owned, key: bytes, codec: Codec, clock: Clock, alive: Callable[[], bool]
+        self,
+        owned: Owned,
+        key: bytes,
+        codec: Codec,
+        clock: Clock,
+        alive: Callable[[], bool],
+        on_refusal: Callable[[Exception], None],
     ) -> None:
+        self._on_refusal = on_refusal
         self._owned = owned
         self._key = key
         self._era = 0
@@ -152,7 +159,7 @@ class StoredState:
     async def save(self) -> None:
         """Wait until all changes so far are durable, however long the store is away.
 
-        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved. Raises `ClaimLost`, also after `retire`.
+        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved, and the process crashes. Raises `ClaimLost`, also after `retire`.
         """
         await self._saved()
         if self._retired is not None:
@@ -160,6 +167,9 @@ class StoredState:
 
     async def _saved(self) -> None:
         self._write()
+        await self._written()
+
+    async def _written(self) -> None:
         if (saving := self._saving) is not None:
             await saving.result()
             if self._saving is saving:
@@ -265,6 +275,8 @@ class StoredState:
                 await self._owned.save(self._key, self._era, changes)
             except FINAL as error:
                 self._failure, self._refused = error, True
+                if self._owned.lasts() and self._alive() and not self._closed:
+                    self._on_refusal(error)
                 raise
             self._saved_at = self._clock.monotonic()
 

@@ -36,11 +36,15 @@ def marked(server: Any, state: object) -> object:
     return Versioned(state, version) if version and state is not None else state
 
 
+def unmarked(stored: object) -> object:
+    return stored.state if type(stored) is Versioned else stored
+
+
 async def upgraded(server: Any, stored: object) -> Any:
     """The state for this version of the class. Raises `DecodeError`, and what `upgrade` raises."""
     version = version_of(stored)
     require_readable(type(server), version)
-    state = stored.state if type(stored) is Versioned else stored
+    state = unmarked(stored)
     if state is None or version >= server._quorate_checkpoint_version or not hasattr(server, "upgrade"):
         return state
     result = server.upgrade(Versioned(state, version))

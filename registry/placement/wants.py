@@ -37,6 +37,9 @@ from quorate.registry.records.keys import (
     decode_name,
     encode_name,
     entity_key,
+    holds_singletons,
+    identity_key,
+    partition_named,
     singletons_partition,
 )
 from quorate.registry.records.members import Member, decode_member, member_key
@@ -281,23 +284,31 @@ class Wants:
             raise SingletonError(f"{name!r} is a partition, which can only be moved")
         return encode_name(term_of(name))
 
-    async def add_partition(self, name: bytes) -> None:
-        """Have a partition run from now on. Messages to its entities wait meanwhile."""
+    async def add_partition(self, name: bytes) -> bytes:
+        """Have a partition run from now on. Messages to its entities wait meanwhile.
+
+        If the class has another identity, nothing is added, and this returns the name of the partition to use instead.
+        """
         while name not in self._directory.wants:
             try:
-                await self._add_partition(name, None)
-                return
+                return await self._add_partition(name, None)
             except StoreError as error:
                 log_about(self._node, decode_name(name)).info(
                     "cannot start the partition %r yet, will retry: %s", decode_name(name), error
                 )
                 await sleep(self._clock, RETRY_S)
+        return name
 
-    async def _add_partition(self, name: bytes, timeout_s: float | None) -> None:
-        part = decode_name(name)
-        assert isinstance(part, PartitionName)
+    async def _add_partition(self, name: bytes, timeout_s: float | None) -> bytes:
+        part = partition_named(name)
         put = Put(WANTS + name, encode_spec(self._codec, SingletonSpec(part.kind, part.number)))
-        await self._store.txn([absent(WANTS + name)], [put], timeout_s=timeout_s)
+        renamed = (
+            [] if holds_singletons(name) else [identity_key(part.kind)]
+        )  # a singleton's record has its class
+        guard = [absent(key) for key in (WANTS + name, *renamed)]
+        result = await self._store.txn(guard, [put], list(map(Get, renamed)), timeout_s=timeout_s)
+        identity = None if result.succeeded else next(iter(result.results), None)
+        return name if identity is None else encode_name(replace(part, kind=identity.value.decode()))
 
     def names(self, name: str, kind: type | str) -> bool:
         """Whether a class is, or was, exported under that name. If it is given by a name, only a node that exports it knows others."""

@@ -11,6 +11,9 @@
     sh/<name>  its last owner, and missing states         durable, written by owners
     sj/<name>  until when its periodic jobs have run      durable, written by owners
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte
+    si/<class> the name under which its entities are kept durable; see `placement/identities.py`
+    su/<name>  fences of the first release's states       durable; see `unlisted.py`
+    sb/        the id by which a database knows the cluster  see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use                           durable, written by owners
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
@@ -41,6 +44,7 @@ FAILURES = b"sf/"
 HISTORIES = b"sh/"
 JOBS = b"sj/"
 ENTITIES = b"se/"
+IDENTITIES = b"si/"
 STORED = b"sd/"
 IN_USE = b"sk/"
 PARTS = b"sp/"
@@ -48,7 +52,7 @@ ON_VOTERS = b"sv/"
 
 PARTITIONS = 1024  # for each class; another number would lose all entities
 
-_TEXT, _OTHER, _PARTITION = b"s", b"v", b"p"
+_TEXT, _OTHER, PARTITION = b"s", b"v", b"p"  # the first byte of an encoded name
 SEPARATOR = "::"  # between a namespace and a name in it
 _NOT_TEXT = "\0"  # in a namespace: the rest of the name is an encoded term
 _LIMIT_BYTES = KEY_LIMIT_BYTES - 3
@@ -86,7 +90,16 @@ def holds_singletons(partition: bytes) -> bool:
 
 def is_partition(name: bytes) -> bool:
     """Whether this encoded name is that of a partition."""
-    return name[:1] == _PARTITION
+    return name[:1] == PARTITION
+
+
+def partition_named(name: bytes) -> PartitionName:
+    """`decode_name` for a partition."""
+    return PartitionName(name[5:].decode(errors="replace"), int(name[1:5]))
+
+
+def identity_key(kind: str) -> bytes:
+    return IDENTITIES + kind.encode()
 
 
 def entity_key(partition: bytes, key: bytes) -> bytes:
@@ -105,7 +118,7 @@ def encode_name(name: object) -> bytes:
     Raises `EncodeError` if the value cannot be a name, and `TooLarge`.
     """
     if isinstance(name, PartitionName):
-        return b"%s%04d%s" % (_PARTITION, name.number, name.kind.encode())
+        return b"%s%04d%s" % (PARTITION, name.number, name.kind.encode())
     try:
         data = _TEXT + name.encode() if isinstance(name, str) else _OTHER + canonical(name)
     except UnicodeEncodeError as error:
@@ -159,6 +172,6 @@ def decode_name(data: bytes) -> object:
             raise DecodeError(f"{data!r} is not an encoded name: {error}") from error
     if data[:1] == _OTHER:
         return _CODEC.decode(data[1:])
-    if data[:1] == _PARTITION and data[1:5].isdigit():
-        return PartitionName(data[5:].decode(errors="replace"), int(data[1:5]))
+    if data[:1] == PARTITION and data[1:5].isdigit():
+        return partition_named(data)
     raise DecodeError(f"{data!r} is not an encoded name")

@@ -53,6 +53,8 @@ class ParkedState:
     An `interim` state is one that its owner continued with: the large state that it began with, or that it tried to hand over. It
     stands in for the checkpoint that the store cannot take. The last state of the ownership replaces it, and a later checkpoint of that
     ownership makes it obsolete.
+
+    The owner of an `interrupted` state was stopped in the middle of a message. An interim state never is one.
     """
 
     name: bytes
@@ -65,6 +67,7 @@ class ParkedState:
     holds: tuple[int, ...] = ()
     shared: bytes | None = None
     interim: bool = False
+    interrupted: bool = False
 
     def large(self) -> list[bytes]:
         """Those of `data` and `shared` that have their own files."""
@@ -90,8 +93,9 @@ def encode_parked(state: ParkedState, files: Files = NO_FILES) -> bytes:
         list(state.holds),
         b"" if files[1] else state.shared,
     ]
-    if state.interim or files != NO_FILES:
-        fields += [state.interim, *[list(file or ()) for file in files]]
+    if state.interim or state.interrupted or files != NO_FILES:
+        # One field has the three sorts of state: None is an interrupted one, True an interim one, False any other.
+        fields += [None if state.interrupted else state.interim, *[list(file or ()) for file in files]]
     return _record(fields)
 
 
@@ -125,10 +129,11 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int
                 (bytes() | None) as shared,
                 *more,
             ]:
-                interim, first, second = more or (False, (), ())
+                sort, first, second = more or (False, (), ())
                 parked = ParkedState(
-                    name, fence, node, state, revision, checkpoint, in_doubt, tuple(holds), shared, interim
+                    name, fence, node, state, revision, checkpoint, in_doubt, tuple(holds), shared
                 )
+                parked = replace(parked, interim=sort is True, interrupted=sort is None)
                 yield parked, (StateFile(*first) if first else None, StateFile(*second) if second else None)
             case [bytes(name), int(fence)]:
                 yield (name, fence), NO_FILES
@@ -173,6 +178,7 @@ class Parking:
         self.failed = False  # the last write failed or left a state out
         self.any_aside = False  # a state was set aside
         self._damaged = b""  # the content of the file, if part of it could not be read
+        self.has_lost_states = False  # at the start, the damage was more than an unfinished last record
         self._keeps_files = False  # the damage may concern the files of large states
         if disk is not None:
             self._load(disk)
@@ -489,9 +495,9 @@ class Parking:
                 )
         self._unwritten.clear()
         self._recorded = dict(self._large)
-        if self._damaged and self._files.any_unused():
-            # Nothing relies on the file of a record that a loss of power has cut off.
-            self._keeps_files = not cut_off or _ends_with_record(data)
+        # Nothing relies on a record that a loss of power has cut off, or on its file.
+        self.has_lost_states = bool(self._damaged) and (not cut_off or _ends_with_record(data))
+        self._keeps_files = self.has_lost_states and self._files.any_unused()
 
     def _completed(self, state: ParkedState, files: Files) -> ParkedState:
         """The state with what is in its files. Raises `DecodeError`."""

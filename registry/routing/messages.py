@@ -142,6 +142,7 @@ class ParkedStateOffer:
     in_doubt: bytes | None
     holds: tuple[int, ...]
     shared: bytes | None
+    interrupted: bool = False
 
 
 @dataclass(frozen=True, slots=True)

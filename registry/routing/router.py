@@ -212,11 +212,14 @@ class SingletonProxy:
         self.name = name
         self.term = decode_name(name)
         self.route = Route(router.linked)
+        self.instead: SingletonProxy | None = (
+            None  # gets all messages: the class of this partition has another identity
+        )
         self.process = start_proxy(
             router.node.kernel,
             self._accept,
             f"singleton {self.term!r}",
-            waiting=lambda: self.route.waiting,
+            waiting=lambda: (self.instead or self).route.waiting,
             limit=HELD_LIMIT,
         )
 
@@ -242,6 +245,9 @@ class SingletonProxy:
 
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
+        if self.instead is not None:
+            self.instead._accept(message)
+            return
         if type(message) is Request:
             content: object = Call(
                 message.method, message.args, message.kwargs, message.chain, current_sender(), message.trace
@@ -264,7 +270,18 @@ class SingletonProxy:
 
     # Runs inside `submit`
 
+    def give_way(self, other: "SingletonProxy") -> None:
+        """Pass all messages to another proxy, first those that wait. This name has never had an owner."""
+        if self.instead is None:
+            self.instead = other
+            for effect in self.route.close():
+                assert isinstance(effect, Fail) and isinstance(effect.message.body, PendingMessage)
+                other._route_message(effect.message.body)
+
     def _route_message(self, pending: PendingMessage) -> None:
+        if self.instead is not None:
+            self.instead._route_message(pending)
+            return
         self.report_lost_links()
         effects = self.route.send(pending, call=pending.request is not None)
         if effects and type(effects[0]) is Send:  # the usual case, which changes nothing else
@@ -438,9 +455,9 @@ class Router:
         node: ProcessNode,
         directory: Directory,
         transport: SingletonTransport,
-        add_partition: Callable[[bytes], Coroutine[Any, Any, None]],
+        add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
     ) -> None:
-        """`add_partition(name)` has a partition run from now on."""
+        """`add_partition(name)` has a partition run from now on, or returns the name of the one to use instead."""
         self.node = node
         self.codec = node.kernel.codec
         self.directory = directory
@@ -463,7 +480,9 @@ class Router:
 
     def entity(self, name: bytes, key: bytes) -> EntityRef[Any]:
         """A reference to the entity with that encoded key, in the partition `name`."""
-        return EntityRef(Ref(self.node.kernel, self.proxy(name).process.pid), name, key)
+        proxy = self.proxy(name)
+        proxy = proxy.instead or proxy
+        return EntityRef(Ref(self.node.kernel, proxy.process.pid), proxy.name, key)
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
         match plain:
@@ -491,11 +510,16 @@ class Router:
             if not self.directory.current or not wanted:
                 self._unsure[name] = self.node.runtime.clock.monotonic()
             if is_partition(name) and not wanted:  # the sender of a reference may die before it does
-                self.transport.task(self._add_partition(name))
+                self.transport.task(self._need_partition(proxy))
             own = self.directory.owners.get(name) if self.directory.current else None
             if own is not None:
                 self.transport.submit(proxy.owner_changed, own, own.fence)
         return proxy
+
+    async def _need_partition(self, proxy: SingletonProxy) -> None:
+        name = await self._add_partition(proxy.name)
+        if name != proxy.name and not self._closed:
+            self.transport.submit(proxy.give_way, self.proxy(name))
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
         proxy = self._proxies.get(name)
@@ -510,6 +534,8 @@ class Router:
         elif proxy is not None and not is_partition(name):
             self.removed[name] = None
             proxy.perform([])
+        elif proxy is not None and proxy.instead is None:
+            self.transport.task(self._need_partition(proxy))
 
     def failure_changed(self, name: bytes) -> None:
         proxy = self._proxies.get(name)

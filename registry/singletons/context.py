@@ -94,6 +94,7 @@ class HostContext:
         self.stores = Stores(store, self.groups, self.clock, transport.task, states)
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         node.exports.export(Versioned, "quorate.Versioned")
+        self.no_state = self.encode_state(None, "None")
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)

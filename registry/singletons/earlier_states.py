@@ -24,7 +24,7 @@ from typing import Any
 
 from quorate.consensus import Put, StoreError, unchanged
 from quorate.core import DecodeError, NoProcess, Pid, Request, Subject, timeout
-from quorate.registry.entities.singleton import Parked, Singleton
+from quorate.registry.entities.singleton import Parked
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, decode_name
@@ -119,17 +119,20 @@ async def first_state(
 def _must_merge(runner: RunnerBase, offer: ParkedStateOffer, missing: Missing) -> bool:
     """Whether even an unused owner has to pass this state to `reconcile`, and cannot take it over.
 
-    A later state that is still missing may contain a part of this one, which would then count twice. A class without
-    `reconcile` counts nothing twice.
+    It replaces the checkpoint only if it was based on exactly that one, and has no half of a message. Also, a later state that is
+    still missing may contain a part of this one, which would then count twice. A class without `reconcile` counts nothing twice.
     """
-    shared = [fence for fence in offer.holds if fence in missing.before]
+    if offer.interrupted or offer.revision != missing.base:
+        return True
     want = runner.host.directory.wants.get(runner.name)
-    if not shared or want is None:
+    kind = None if want is None else runner.host.runnable(want.kind)
+    if kind is None:
         return False
-    kind, history = runner.host.runnable(want.kind), runner.records.history()
+    if offer.state == runner.host.no_state and not kind._quorate_hands_over:
+        return True  # left by a version that took the lack of `hand_over` for a deletion
+    shared, history = [fence for fence in offer.holds if fence in missing.before], runner.records.history()
     return (
-        kind is not None
-        and kind.reconcile is not Singleton.reconcile
+        kind._quorate_reconciles
         and not all(map(history.lacks, shared))
         and any(one.fence > offer.fence for one in history.missing)
     )
@@ -250,7 +253,7 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
         instance.dealt_with(held_by(offer))
         return
     instance.began = None
-    parked = Parked(state, offer.fence, offer.node, common)
+    parked = Parked(state, offer.fence, offer.node, common, offer.interrupted)
     runner.host.kernel.request(
         instance.pid, Request(RECONCILE, (parked,), {}, Reconciled(runner, instance, offer))
     )
@@ -542,6 +545,7 @@ class Offers:
             parked.in_doubt,
             parked.holds,
             parked.shared,
+            parked.interrupted,
         )
         self._host.send_state(to, parked.name, offer)
         if to != self._host.pid and parked.large():

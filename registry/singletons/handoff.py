@@ -7,7 +7,7 @@
     5 commit: the target owns it     ---------------------------------------->  a new fence
     6 forward the waiting messages   ---------->  7 `take_over(state)`, then the messages
 
-If `hand_over()` raises, the process is stopped, and the singleton starts again from its checkpoint. If anything else
+If `hand_over()` raises, or a message had to be cancelled, the process is stopped, and the singleton starts again from its checkpoint. If anything else
 fails before 5, it takes its state back and continues. If the outcome of 5 is unknown, the source first renews its own
 record, so that a late commit can only fail. The ownership machine decides each next step. If a topology forbids a link
 between the two nodes, the move does not begin.
@@ -24,6 +24,7 @@ from functools import partial
 
 from quorate.consensus import OutcomeUnknown, StoreError
 from quorate.core import CalleeExited, DecodeError, EncodeError, Request, Subject, safe_repr, sleep, timeout
+from quorate.registry.entities.held_process import Handed
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import begin
 from quorate.registry.entities.versions import require_readable, version_of
@@ -40,6 +41,7 @@ from .runner_base import MOVED, Handled, RunnerBase
 log = logging.getLogger("quorate.registry")
 
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
+INTERRUPTED = "interrupted"  # the exit reason of a process whose message was cancelled in the middle
 
 
 # -- 1: the source -------------------------------------------------------------------------------------------
@@ -159,7 +161,7 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
                 held = await instance.break_off(host.node, runner.gate(instance), host.config.park_s)
     except CalleeExited:
         return False
-    if not wanted():
+    if not wanted() and not (instance.interrupted and runner.gate(instance)()):
         return False  # the move was called off meanwhile, see `resume`
     if not held:
         runner.log.warning(
@@ -182,6 +184,9 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
         )
         host.node.kernel.stop_process(control.pid, error)
         return False
+    if instance.interrupted:
+        await _end_interrupted(runner, instance, handed)
+        return False
     instance.state, instance.handed = handed.state, True
     try:
         instance.encoded = handed.encoded()
@@ -194,6 +199,20 @@ async def _held_and_handed(runner: RunnerBase, instance: Instance, attempt: int,
         host.transport.submit(_not_encodable, runner, instance, attempt, error)
         return False
     return True
+
+
+async def _end_interrupted(runner: RunnerBase, instance: Instance, handed: Handed) -> None:
+    """End the process as a crash would, because a message was cancelled in the middle. Its state is parked for `reconcile`."""
+    assert instance.pid is not None
+    try:
+        instance.encoded = handed.encoded()
+    except EncodeError as error:
+        log_lost_state(runner, instance, error, handed.state)
+    else:
+        if not runner.gate(instance)():
+            return  # the session is lost, so `shutdown.park` does both
+        await runner.keep_own(instance, instance.encoded, interrupted=True)
+    runner.host.node.kernel.stop_process(instance.pid, INTERRUPTED)
 
 
 async def _only_reentrant(runner: RunnerBase, instance: Instance, wanted: Callable[[], bool]) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from quorate.consensus import KeyValue
 from quorate.core import Pid
 from quorate.registry.entities.held_process import HeldProcess
+from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.reminders import Reminders
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, History, OwnerRecord
@@ -90,6 +91,11 @@ class Instance(HeldProcess):
         self.given_up: asyncio.Future[bool] | None = None  # on retiring: whether the store took its state
         self.over = False  # the process is dead, or will never be started
         self._over: asyncio.Event | None = None
+
+    @property
+    def interrupted(self) -> bool:
+        """See `HeldProcess`. No message changes the state of a partition."""
+        return super().interrupted and not isinstance(self.server, Partition)
 
     def ended(self) -> None:
         """The process is dead, or will never be started."""

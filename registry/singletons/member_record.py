@@ -4,6 +4,7 @@ import logging
 
 from quorate.consensus import Put, SessionLost, StoreError
 from quorate.core import sleep
+from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 
 from .host import Host
@@ -23,6 +24,13 @@ class MemberRecord:
         self.cordoned = False
         self.first_session = 0
         self._host = host
+        self._identities = Identities(
+            host.node,
+            host.store,
+            host.directory,
+            host.transport.task,
+            lambda: host.transport.submit(self.write),
+        )
         self._weight = weight
         self._labels = labels
         self._listed = listed
@@ -43,7 +51,7 @@ class MemberRecord:
             self._host.transport.pid,
             self._weight,
             self.draining or self.drained,
-            self._host.kinds(),
+            self._identities.offered(self._host.kinds()),
             nothing_before=self._nothing_before,
             labels=self._labels,
             since=0 if self._host.parking.any_aside else self.first_session,

@@ -227,7 +227,7 @@ class OwnerStore:
         """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately.
 
         Returns False if that is not possible, because the singleton has an owner or a later state, or because this state is too
-        large. Raises `DecodeError`.
+        large or was interrupted. Raises `DecodeError`.
         """
         checkpoint = self.checkpoint()
         ended = self.history().ended(revision_of(checkpoint))
@@ -235,6 +235,8 @@ class OwnerStore:
         if checkpoint is not None:
             latest = max(latest, decode_checkpoint(self._codec, checkpoint).fence)
         if latest != parked.fence or len(parked.data) > CHECKPOINT_BYTES:
+            return False
+        if parked.interrupted or parked.revision != revision_of(checkpoint):
             return False
         guard = [absent(OWNERS + self._name), *self._as_known()]
         ended = ended.without((parked.fence, *parked.holds))

@@ -13,10 +13,11 @@ from typing import Any
 
 from quorate.consensus import StoreError
 from quorate.core import NoProcess, Pid, Ref, Request, SubjectLogger, encode_value, sleep
+from quorate.registry.entities.held_process import INTERRUPTED
 from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.reminders import Due, Reminders
 from quorate.registry.entities.schedule import job_id
-from quorate.registry.entities.singleton import Parked
+from quorate.registry.entities.singleton import LastSave, Parked
 from quorate.registry.errors import ClaimLost, Removed
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import PartitionName, decode_name
@@ -197,8 +198,8 @@ class RunnerBase:
                 await sleep(self.host.clock, RETRY_S)
 
     async def keep(self, parked: ParkedState) -> bool:
-        """Keep a state here until a later owner has it. Returns False if the store has it already."""
-        if parked.data == parked.checkpoint and parked.in_doubt is None:
+        """Keep a state here until a later owner has it. Returns False if the store has it already, or a later one."""
+        if parked.data == (parked.checkpoint or self.host.no_state):
             self.drop_interim(parked.fence)
             return False
         self.host.parking.add(parked)
@@ -206,11 +207,19 @@ class RunnerBase:
         await self.host.parking.written()
         return True
 
-    async def keep_own(self, instance: Instance, encoded: bytes) -> bool:
-        """`keep` the state of an ownership, unless that is unused and an earlier state is missing, which counts instead."""
-        return not self.records.awaits_state(instance) and await self.keep(
-            self.parked_state(instance, encoded)
-        )
+    async def keep_own(self, instance: Instance, encoded: bytes, *, interrupted: bool = False) -> bool:
+        """`keep` the state of an ownership, unless that is unused and an earlier state is missing, which counts instead.
+
+        A state that was `interrupted` can only go to `reconcile`. If the class has none, it is dropped.
+        """
+        if self.records.awaits_state(instance):
+            return False
+        parked = replace(self.parked_state(instance, encoded), interrupted=interrupted)
+        if interrupted and instance.server is not None and not instance.server._quorate_reconciles:
+            if parked.data != parked.checkpoint:
+                self.report(f"{INTERRUPTED}; define reconcile() to merge them")
+            return False
+        return await self.keep(parked)
 
     def keep_interim(self, instance: Instance, encoded: bytes) -> None:
         """Begin to write a large state that the ownership may continue with. See `ParkedState`."""
@@ -336,12 +345,27 @@ class RunnerBase:
                 await sleep(self.host.clock, RETRY_S)
         raise ClaimLost(self.term, self.machine.fence)
 
+    def last_save(self) -> LastSave:
+        """The last checkpoint, or the large state that stands in for it."""
+        instance = self.instance
+        if instance is None:
+            raise ClaimLost(self.term, self.fence)
+        if (interim := self.interim(instance)) is not None:
+            return LastSave(interim.data)
+        item = instance.checkpoint
+        return LastSave(None if item is None else decode_checkpoint(self.host.codec, item).data)
+
     async def retire(self, fence: int) -> None:
         """See `Singleton.retire`. Returns when this node has begun to stop the process."""
         instance = self.instance
         if instance is None or instance.fence != fence or not self.gate(instance)():
             raise ClaimLost(self.term, fence)
-        await instance.delete(partial(self.records.remove, self.term, fence))
+
+        async def remove() -> None:
+            await self.records.remove(self.term, fence)
+            instance.deleted()
+
+        await instance.delete(remove, self.host.transport.task)
         while self.machine.wanted and self.is_current(instance):
             await sleep(self.host.clock, LOOK_S)
 

@@ -33,6 +33,7 @@ from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.placement.controller import Controller
+from quorate.registry.placement.identities import displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
@@ -66,6 +67,7 @@ from .context import HostConfig
 from .host import Host
 from .member_record import MemberRecord
 from .shutdown import report_unsaved, save_parked, stay_for_others
+from .unlisted_states import offer_unlisted
 
 log = logging.getLogger("quorate.registry")
 
@@ -103,6 +105,7 @@ class Singletons:
         self._transport = SingletonTransport(node, self)
         self._directory = Directory(store, self._codec, self._clock)
         self.tally = self._directory.tally  # for monitoring
+        self._disk = disk
         self._parking = Parking(disk)
         self._wants = Wants(node, store, self._directory)
         self._router = Router(node, self._directory, self._transport, self._wants.add_partition)
@@ -155,6 +158,7 @@ class Singletons:
                     self._node.exports.export(part)
         self._transport.submit(self._directory.open)
         self._sweeper.open()
+        offer_unlisted(self._host, self._router.ref, self._disk)
         if self._store.session.id:
             self._session_changed(self._store.session.id, True)
         self._tick()
@@ -259,6 +263,7 @@ class Singletons:
             )
         encoded = encode_name(key)
         name = encode_name(partition_of(self._node.exports.known_as(kind), encoded))
+        self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)
 
@@ -268,7 +273,14 @@ class Singletons:
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:
         """The name of the partition that the entity lives in. `status_of` and `move` take it too."""
-        return partition_of(self._node.exports.known_as(check_singleton(kind)), encode_name(key))
+        return partition_of(self._identity_of(check_singleton(kind)), encode_name(key))
+
+    def _identity_of(self, kind: type) -> str:
+        exports = self._node.exports
+        identity = identity_of(self._store, name := exports.known_as(kind))
+        if identity != name and exports.startable(identity) not in (None, kind):
+            raise displaced(name, identity)
+        return identity
 
     async def move(self, name: object, node: str | None, *, timeout_s: float | None = None) -> None:
         """Move a singleton to a node, and keep it there while that is alive. None: let the cluster choose again.

@@ -23,7 +23,7 @@ from .context import HostContext, some_singletons
 from .instance import Instance
 from .owner_store import OwnerStore
 from .ownership_machine import Phase
-from .runner_base import LOOK_S, MOVED, RETRY_S, RunnerBase
+from .runner_base import MOVED, RETRY_S, RunnerBase
 
 log = logging.getLogger("quorate.registry")
 
@@ -70,22 +70,25 @@ async def _keep_state(runner: RunnerBase, instance: Instance) -> None:
     if instance.given_up is not None and await instance.given_up:
         return
     instance.check_use()
-    if runner.records.awaits_state(instance):
+    assert instance.server is not None
+    if runner.records.awaits_state(instance) or not instance.server._quorate_hands_over:
         return
     limit_s = runner.handing_s(runner.host.config.park_s)
     with suppress(TimeoutError):  # a move may be taking the state, or giving it back
         async with timeout(runner.host.clock, limit_s), instance.handing_over():
             pass
+    # A checkpoint is whole, even if the message that waits for it is not.
     encoded, state = instance.saving or instance.encoded, None
+    interrupted = instance.interrupted and instance.saving is None
     if encoded is None:
         try:
             handed = await instance.hand_over(runner.host.pacer, lambda: limit_s, runner.encode_handed)
-            state = handed.state
+            state, interrupted = handed.state, instance.interrupted
             encoded = handed.encoded()
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
             handoff.log_lost_state(runner, instance, error, state)
             return
-    if await runner.keep_own(instance, encoded):
+    if await runner.keep_own(instance, encoded, interrupted=interrupted):
         runner.report(PARKED)
 
 
@@ -168,8 +171,7 @@ async def remove(runner: RunnerBase, effect: o.Remove) -> None:
         runner.send_message(runner.machine.exited, instance.fence)
         return
     host = runner.host
-    while instance.retiring and not instance.over:  # the record may be gone before `retire` has its reply
-        await sleep(host.clock, LOOK_S)
+    await instance.not_retiring()  # the record may be gone before `retire` has its reply
     with suppress(CalleeExited):
         if instance.retired:  # so it is held already
             await instance.control.drained(host.clock, runner.patience_s())

@@ -85,7 +85,6 @@ def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process
             [
                 "restore",
                 str(aside),
-                "--force",
                 "--data-dir",
                 str(cluster.folder / "new"),
                 "--name",

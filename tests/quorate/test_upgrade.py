@@ -1,4 +1,4 @@
-"""A cluster of an earlier version is upgraded on its data directories: node by node if the protocol is the same, else all at once."""
+"""A running cluster of the last release is upgraded node by node. `tests/released/` has the data of stopped ones."""
 
 import asyncio
 import io
@@ -15,10 +15,8 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.demo.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
-SPEAKS = "49fc39d871"
-"""The last commit whose protocol the present code must speak: that of the last release, once there is one."""
-READS = "c7aa921075"
-"""The last commit whose data directories it must read. That one has protocol version 1."""
+SPEAKS = "9c7a5bea"
+"""The last release, whose protocol the present code must speak."""
 
 PROGRAM = """
 import asyncio, contextlib, sys
@@ -126,11 +124,11 @@ class Running:
 
 
 @pytest.fixture
-def before(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The code of the version before."""
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", SPEAKS], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this clone has no history back to {commit}: `git fetch --unshallow`")
+        pytest.skip(f"this clone has no history back to {SPEAKS}: `git fetch --unshallow`")
     source = tmp_path_factory.mktemp("before")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(source, filter="fully_trusted")
@@ -154,21 +152,6 @@ def nodes(before: Path, tmp_path: Path) -> Iterator[dict[str, Running]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [READS])
-@pytest.mark.long
-def test_a_cluster_is_stopped_and_upgraded(nodes: dict[str, Running], tmp_path: Path) -> None:
-    names = list(nodes)
-    assert [node.ask("post 1") for node in nodes.values()] == ["1", "2", "3"]
-    for name in names:
-        nodes[name].stop()
-    for name in names:
-        nodes[name] = Running(name, names, ROOT, tmp_path)
-    assert [node.line() for node in nodes.values()] == ["ready"] * 3
-    assert [node.ask("post 1") for node in nodes.values()] == ["4", "5", "6"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("commit", [SPEAKS])
 @pytest.mark.long
 def test_a_cluster_is_upgraded_node_by_node(nodes: dict[str, Running], tmp_path: Path) -> None:
     names = list(nodes)

@@ -12,8 +12,8 @@ backup is restored again, unless the clock has been set back in between.
 
 import asyncio
 import errno
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
 
 from crc32c import crc32c
 
@@ -41,13 +41,18 @@ _SLICE = 500  # entries between two pauses for the event loop
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """A state of the store. For a data directory, `node` is its node, and `voters` are the last ones that it knows."""
+    """A state of the store. For a data directory, `node` is its node, and `voters` are the last ones that it knows.
+
+    `replicas` are all nodes with a data directory, as far as it knows. `is_format_1`: no later release has run on it yet.
+    """
 
     machine: StoreMachine
     term: int
     node: str = ""
     voters: tuple[str, ...] = ()
     cluster_id: bytes = b""
+    replicas: tuple[str, ...] = ()
+    is_format_1: bool = False
 
     @property
     def index(self) -> int:
@@ -116,7 +121,9 @@ async def read_directory(disk: Disk) -> Contents:
     if entries.runs and entries.last_index >= machine.applied_index:
         term = entries.runs[-1].term
     voters = tuple(sorted(map(name_of, configuration.voters)))
-    return Contents(machine, term, identity.node, voters, identity.cluster_id)
+    replicas = tuple(sorted({*map(name_of, configuration.members)}))
+    is_format_1 = identity.format_1 is not None
+    return Contents(machine, term, identity.node, voters, identity.cluster_id, replicas, is_format_1)
 
 
 def _lock(disk: Disk) -> DirectoryLock | None:
@@ -141,17 +148,31 @@ async def contents_of(items: Sequence[KeyValue], revision: int) -> Contents:
     return Contents(await machine_of(Snapshot(SnapshotMeta(1, 1, alone, crc32c(data), len(data)), data)), 1)
 
 
+def with_keys(contents: Contents, items: Sequence[KeyValue]) -> Contents:
+    """The same state, with its sessions, and with these keys in place of its own."""
+    old, machine = contents.machine, StoreMachine()
+    state = StateSnapshot.of(old.applied_index, old.revision, old.capture().sessions, KeySpace(items))
+    machine.restore(b"".join(state.chunks()))
+    return replace(contents, machine=machine)
+
+
 def later_revision(revision: int, now_ms: int) -> int:
     """Where the revisions of a copy begin. `now_ms` is the wall clock. See the module."""
     return now_ms * 1000 if revision < now_ms * 1000 else revision + REVISION_GAP  # the clock was set back
 
 
 async def found_with(
-    contents: Contents, disk: Disk, node: str, *, token: Callable[[int], bytes], now_ms: int
+    contents: Contents,
+    disk: Disk,
+    node: str,
+    *,
+    token: Callable[[int], bytes],
+    now_ms: int,
+    fill: Callable[[bytes], Awaitable[None]] | None = None,
 ) -> None:
     """Write the data directory of the first node of a new cluster, which begins with these contents.
 
-    `now_ms` is the wall clock. If this fails or is interrupted, no node can start on the directory.
+    `now_ms` is the wall clock. `fill(cluster_id)` writes further files, durably, or raises `OSError`. If this fails or is interrupted, no node can start on the directory.
 
     Raises `WrongDataDir` if the directory is not empty, and `DataDirError`.
     """
@@ -174,10 +195,12 @@ async def found_with(
             )
         finally:
             await storage.close()
+        if fill is not None:
+            await fill(data_dir.cluster_id)
         await data_dir.filled()
     except (OSError, DiskFailed) as error:
         raise DataDirError(
-            f"{disk.describe()} is incomplete: {error.__cause__ or error}. Free space or repair the disk. Then "
+            f"{disk.describe()} is incomplete: {error.__cause__ or error}. Mend that. Then "
             f"empty that directory, which no node has used, and run this command again"
         ) from error
     finally:

@@ -213,7 +213,7 @@ def test_a_call_that_is_interrupted_by_a_move_is_reported() -> None:
             await singles.until(draining.done, 70.0)
             with pytest.raises(CalleeExited):
                 await waiting
-            assert await call(singles, "alice", other) == 2
+            assert await call(singles, "alice", other) == 1  # it has no checkpoint to go on from
 
     run(main())
 

@@ -296,7 +296,7 @@ def test_an_idle_entity_whose_hand_over_fails_goes_on() -> None:
     run(main())
 
 
-def test_a_checkpoint_of_unknown_outcome_is_no_use_by_somebody_else() -> None:
+def test_a_checkpoint_of_unknown_outcome_stands_if_the_store_has_it() -> None:
     async def main() -> None:
         async with Singles() as singles:
             part, (key,) = carts(singles, 1)
@@ -308,7 +308,7 @@ def test_a_checkpoint_of_unknown_outcome_is_no_use_by_somebody_else() -> None:
             singles.cut_off(owner)
             await singles.clock.pass_time(20.0)
             await come_back(singles, owner)
-            assert await singles.soon(cart(singles, other(owner), key).call(Cart.add, 0)) == 11
+            assert await singles.soon(cart(singles, other(owner), key).call(Cart.add, 0)) == 1
 
     run(main())
 
@@ -412,8 +412,9 @@ def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -
             await singles.soon(draining, 300.0)
             await asyncio.gather(long, return_exceptions=True)
             assert [await singles.soon(cart(singles, third, key).call(Cart.add, 0)) for key in keys] == [
-                5
-            ] * 5
+                0,  # its call was cut off, and it has no checkpoint
+                *[5] * 4,
+            ]
 
     run(main())
 

@@ -27,6 +27,9 @@ class Costly(Plain):
 
     cost_s = 0.3
 
+    async def save(self) -> None:
+        await self.checkpoint(self.n)
+
     async def nap(self) -> None:
         await asyncio.sleep(2)
 
@@ -64,6 +67,7 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
         )
         total = await ref.within(100).call(Costly.add, 1)
         if number % 5 == 0:  # some have a message in progress, and more waiting
+            await ref.within(100).call(Costly.save)  # a message that is cut off takes the memory with it
             for _ in range(5):
                 ref.cast(Costly.nap)
         return total

@@ -54,7 +54,7 @@ def test_no_call_is_lost_if_a_singleton_is_paused_when_its_move_is_called_off(tu
     run(main())
 
 
-def test_a_pause_after_a_move_that_waited_for_a_long_call_keeps_the_state() -> None:
+def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_drops_the_memory() -> None:
     async def main() -> None:
         async with Singles() as singles:
             ref, _, waiting = await moving(singles)
@@ -64,7 +64,7 @@ def test_a_pause_after_a_move_that_waited_for_a_long_call_keeps_the_state() -> N
             await asyncio.gather(waiting, return_exceptions=True)
             await singles["a"].move("x", singles.full("a"))
             await singles["a"].resume("x")
-            assert await singles.soon(ref.within(None).call(Ledger.add, 0)) == 5
+            assert await singles.soon(ref.within(None).call(Ledger.add, 0)) == 0
 
     run(main())
 

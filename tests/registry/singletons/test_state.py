@@ -506,9 +506,9 @@ def test_calls_answered_during_the_last_checkpoint_of_an_owner_that_is_cut_off_a
     simulate(main)
 
 
-@pytest.mark.parametrize("later", [7, -1])
-def test_a_checkpoint_that_was_given_up_does_not_replace_the_state_of_an_owner_that_is_cut_off(
-    later: int,
+@pytest.mark.parametrize(("later", "stands"), [(7, 18), (-1, 11)])
+def test_a_checkpoint_that_was_given_up_is_replaced_by_memory_unless_that_equals_the_earlier_one(
+    later: int, stands: int
 ) -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -522,7 +522,7 @@ def test_a_checkpoint_that_was_given_up_does_not_replace_the_state_of_an_owner_t
             await sim.run_for(10)
             sim.heal()
             await sim.run_for(10)
-            assert (await ref.within(20).call(Ledger.read))[0] == 11 + later
+            assert (await ref.within(20).call(Ledger.read))[0] == stands
 
     simulate(main)
 

@@ -1,0 +1,120 @@
+"""A simulated cluster for the contract: one voter, which is also the client, and three workers. It uses the public API alone."""
+
+import asyncio
+import itertools
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import quorate
+from quorate.jepsen_like import Simulation
+
+from .ledgers import World
+
+KINDS = ("singleton", "partitioned", "entity")
+CLIENT, FIRST, SECOND, THIRD = "store", "first", "second", "third"
+WORKERS = (FIRST, SECOND, THIRD)
+CALL_S = 90.0
+
+
+@dataclass
+class Subject:
+    """One object under test, and what its clients know of it."""
+
+    kind: str
+    cls: type
+    key: str
+    acknowledged: set = field(default_factory=set)
+    refused: set = field(default_factory=set)
+    deleted: set = field(default_factory=set)
+
+
+def subject_of(kind, style, **attributes):
+    """A subject with a class of its own, so that it shares its partition with no other."""
+    key = f"{kind}/{style.__name__}"
+    attributes |= {"partitioned": kind == "partitioned", "__module__": "shop", "__qualname__": key}
+    return Subject(kind, type(style.__name__, (style,), attributes), key)
+
+
+class Stage:
+    def __init__(self, sim, subjects):
+        self.sim = sim
+        self.world = World(sim)
+        self.subjects = subjects
+        self.ids = itertools.count(1)
+
+    @property
+    def singletons(self):
+        return self.sim.node(CLIENT).singletons
+
+    def export(self, formerly=None):
+        """Have the workers export the subjects' classes from their next start on. `formerly` has earlier names by key."""
+        for worker in WORKERS:
+            exports = quorate.Exports()
+            for one in self.subjects:
+                exports.export(
+                    quorate.factory(one.cls, self.world), formerly=(formerly or {}).get(one.key, ())
+                )
+            self.sim.configure(worker, exports=[exports])
+
+    async def start(self, *nodes):
+        for node in nodes:
+            self.sim.restart(node)
+        for node in nodes:
+            await self.sim.up(node)
+            await self.sim.start(node, self.sim.node(node).ready(timeout_s=CALL_S))
+        await self.sim.run_for(1)
+
+    async def ref(self, one, via=CLIENT):
+        node = self.sim.node(via)
+        if one.kind == "entity":
+            return node.entity(one.cls, one.key)
+        return await node.singleton(quorate.Name(one.cls, one.key))
+
+    def call(self, one, method, *args, via=CLIENT, within=CALL_S):
+        async def call():
+            return await (await self.ref(one, via)).within(within).call(getattr(one.cls, method), *args)
+
+        return self.sim.start(via, call())
+
+    async def each(self, act, subjects=None):
+        return await asyncio.gather(*map(act, self.subjects if subjects is None else subjects))
+
+    async def until(self, done, limit_s=CALL_S, step_s=0.05):
+        until = self.sim.now + limit_s
+        while not done():
+            assert self.sim.now < until, "it did not happen"
+            await self.sim.run_for(step_s)
+
+    def owned_as(self, one):
+        return self.singletons.partition_of(one.cls, one.key) if one.kind == "entity" else one.key
+
+    def owner(self, one):
+        owner = self.singletons.status_of(self.owned_as(one)).owner
+        return owner and self.sim.short(owner)
+
+    async def pin(self, worker):
+        """Have all subjects run on a worker while that is alive."""
+        full = self.sim.full(worker)
+        await self.each(lambda one: self.sim.start(CLIENT, self.singletons.move(self.owned_as(one), full)))
+
+    async def steer(self, action):
+        """`pause` or `resume` all that are no entities."""
+        act = getattr(self.singletons, action)
+        named = [one for one in self.subjects if one.kind != "entity"]
+        await self.each(lambda one: self.sim.start(CLIENT, act(one.key)), named)
+
+
+@asynccontextmanager
+async def staged(subjects, *, seed=1):
+    """A cluster in which the subjects are placed on the first worker. The second one runs too, and the third does not."""
+    async with Simulation(seed=seed, nodes=(CLIENT, *WORKERS), members=3, start=False) as sim:
+        stage = Stage(sim, subjects)
+        sim.configure(CLIENT, weight=0)
+        stage.export()
+        await stage.start(CLIENT, FIRST)
+        await stage.each(lambda one: sim.start(CLIENT, stage.ref(one)))
+        await sim.run_for(1)
+        await stage.pin(FIRST)
+        await stage.until(lambda: all(stage.owner(one) == FIRST for one in subjects))
+        await stage.start(SECOND)
+        yield stage

@@ -1,0 +1,22 @@
+"""Unpacks the data of the releases. `write.py` says what is in it."""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+
+
+def unpacked(commit, folder):
+    with tarfile.open(Path(__file__).with_name(f"{commit}.tar.xz")) as archive:
+        archive.extractall(folder, filter="data")
+    return folder
+
+
+@pytest.fixture
+def first(tmp_path):
+    return unpacked("7a9f9be", tmp_path / "first")
+
+
+@pytest.fixture
+def second(tmp_path):
+    return unpacked("9c7a5bea", tmp_path / "second")
