@@ -1,45 +1,94 @@
 """The durable workload: that of the singletons, with ledgers that keep their ids in a stored state and set reminders.
 
-Two ledgers are singletons, and the others entities of one partition. An id counts only when its reminder has run. So at the end,
-a lost write and a lost reminder both show as a lost id.
+Some ledgers are singletons, and the others entities. An id counts only when its reminder has run. So at the end, a lost write and a
+lost reminder both show as a lost id. One ledger makes its changes in `run`. One has a job that enters each of its times, and none
+may be missing.
 """
 
+import asyncio
+from collections.abc import Mapping
+from datetime import datetime
+from itertools import pairwise
 from typing import ClassVar
 
 from quorate.core import Ref, reentrant
+from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, SingletonStatus
+from quorate.registry import Durable, SingletonStatus, every
 
-from .entities import KEYS, EntityLedger
-from .singletons import Ledger, SingletonsWorkload
+from .context import RunContext
+from .entities import KEYS, EntityWithoutHandOver
+from .singletons import MIDWAY_S, Ledger, SingletonsWorkload
 
-SINGLETONS = ("ledger/0", "ledger/1")
+SINGLETONS = ("ledger/0", "ledger/1", "ledger/3")
 LOOK_S = 0.1
+PERIOD_S = 1
 
 
-class DurableLedger(EntityLedger, Durable):
-    """A ledger that makes no checkpoints."""
+class DurableLedger(EntityWithoutHandOver, Durable):
+    """A ledger that makes no checkpoints. Like `LedgerInHalves`, it enters the negative of an id first."""
 
     def take_over(self, state: list[int] | None) -> None:
         places = dict(self.state["places"])
         super().take_over(sorted(places, key=places.__getitem__))
 
-    def hand_over(self) -> list[int]:
-        return []
-
     async def keep(self, ids: list[int]) -> None:
-        await self.set_reminder(self.confirm, ids[-1], after_s=ids[-1] % 4, name=str(ids[-1]))
-        self.state["places"][ids[-1]] = len(ids)
+        await self._remind(ids[-1])
+        self.state["places"][-ids[-1]] = len(ids)
+        await self.context.sleep(MIDWAY_S)
+        self.state["places"][ids[-1]] = self.state["places"].pop(-ids[-1])
 
-    def confirm(self, id_: int) -> None:
-        self._tell(f"reminder of {id_}")
+    async def confirm(self, id_: int) -> None:
+        """Sets its successor before it makes its change, as a reminder does that repeats itself."""
+        await self.set_reminder(self.look_back, id_, after_s=0, name=str(id_))
+        await self.context.sleep(MIDWAY_S)
         self.state["confirmed"][id_] = True
+
+    def look_back(self, id_: int) -> None:
+        self._tell(f"reminder of {id_}")
 
     @reentrant
     async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
         while await self.list_reminders():
             await self.context.sleep(LOOK_S)
-        return [id_ for id_ in self._ids if id_ in self.state["confirmed"]]
+        return [id_ for id_ in self._ids if id_ < 0 or id_ in self.state["confirmed"]]
+
+    async def _remind(self, id_: int) -> None:
+        await self.set_reminder(self.confirm, id_, after_s=id_ % 4, name=str(id_))
+
+
+class LedgerThatRuns(DurableLedger):
+    """Its calls leave their changes to `run`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._asked: asyncio.Queue[list[int]] = asyncio.Queue()
+
+    async def keep(self, ids: list[int]) -> None:
+        await self._remind(ids[-1])
+        self._asked.put_nowait(ids)
+        await self._asked.join()
+
+    async def run(self) -> None:
+        while True:
+            ids = await self._asked.get()
+            self.state["places"][ids[-1]] = len(ids)
+            await self.state.save()
+            self._asked.task_done()
+
+
+class LedgerWithAJob(DurableLedger):
+    """Its job enters each of its times."""
+
+    @every(PERIOD_S, missed="all")
+    async def bill(self, at: datetime) -> None:
+        self.state["times"][round(at.timestamp())] = True
+
+    @reentrant
+    async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
+        self.context.note("world", "times", str(self.name), sorted(self.state["times"]))
+        return await super().read()
 
 
 class DurableWorkload(SingletonsWorkload):
@@ -48,15 +97,28 @@ class DurableWorkload(SingletonsWorkload):
     name = "durable"
     doc = "as singletons and entities, but with stored states and reminders"
     ledger: ClassVar[type[Ledger]] = DurableLedger
-    keys: ClassVar[tuple[str, ...]] = (*SINGLETONS, *KEYS[:3])
+    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3])
+    others: ClassVar[Mapping[str, type[Ledger]]] = {"ledger/1": LedgerThatRuns, "ledger/3": LedgerWithAJob}
 
     async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
-        return (
-            await super().find(node, key, timeout_s) if key in SINGLETONS else node.entity(self._ledger, key)
-        )
+        if key in SINGLETONS:
+            return await super().find(node, key, timeout_s)
+        return node.entity(self._kinds[key], key)
 
     def owned_as(self, node: Node, key: str) -> object:
-        return key if key in SINGLETONS else node.singletons.partition_of(self._ledger, key)
+        return key if key in SINGLETONS else node.singletons.partition_of(self._kinds[key], key)
 
     def statuses(self, node: Node) -> list[SingletonStatus]:
         return [*node.singletons.status(), *node.singletons.partitions()]
+
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        verdicts, windows = super().check(context)
+        last = {op.key: op.value for op in context.history.notes("times")}
+        problems = [
+            f"{key}: the change of the job's run for the time {earlier + PERIOD_S} is lost"
+            for key, times in last.items()
+            for earlier, later in pairwise(times)
+            if later != earlier + PERIOD_S
+        ]
+        runs = sum(map(len, last.values()))
+        return [*verdicts, judge("jobs", problems, runs, f"{runs:,} runs of a job are in its state")], windows

@@ -5,12 +5,12 @@ cut off and paused, but their processes do not die. So after all moves, lost ses
 acknowledged id must be in its notebook exactly once at the end.
 """
 
-from typing import Any
+from typing import Any, ClassVar
 
 from quorate.registry import Parked
 
 from .context import RunContext
-from .singletons import PADDING, Ledger, SingletonsWorkload
+from .singletons import KEYS, PADDING, Ledger, SingletonsWorkload
 
 FAILURES = 0.1  # the share of starts that fail
 SETTLE_S = 70.0  # after the heal, until the states of cut-off owners are reconciled
@@ -46,6 +46,7 @@ class MemoryWorkload(SingletonsWorkload):
     doc = "calls and moves of singletons that keep large states only in memory"
     fatal = ("kill", "crash", "disk", "rot", "directory", "voter-removed", "restart")
     ledger = Notebook
+    keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
 
     async def settle(self, context: RunContext) -> None:
         await context.sleep(SETTLE_S)

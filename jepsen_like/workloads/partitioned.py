@@ -1,6 +1,6 @@
 """The partitioned workload: that of the jobs, with ledgers that share their owners, and are sometimes paused."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar
 
@@ -12,7 +12,7 @@ from quorate.registry import Name, SingletonError
 from .base import PlannedOp
 from .context import Outcome, RunContext
 from .entities import KEYS
-from .jobs import JobLedger, JobsWorkload
+from .jobs import JobLedger, JobsInHalves, JobsWithoutHandOver, JobsWorkload, ReentrantLedger
 from .singletons import Ledger
 
 PAUSE_S = 0.5
@@ -24,13 +24,30 @@ class PartitionedLedger(JobLedger):
     partitioned = True
 
 
+class PartitionedWithoutHandOver(JobsWithoutHandOver, PartitionedLedger):
+    """See the base classes."""
+
+
+class PartitionedInHalves(JobsInHalves, PartitionedLedger):
+    """See the base classes."""
+
+
+class PartitionedReentrant(ReentrantLedger, PartitionedLedger):
+    """See the base classes."""
+
+
 class PartitionedWorkload(JobsWorkload):
     """The workload that the module docstring describes."""
 
     name = "partitioned"
     doc = "as jobs, but with singletons that share partitions, and are paused and resumed"
     ledger: ClassVar[type[Ledger]] = PartitionedLedger
-    keys: ClassVar[tuple[str, ...]] = KEYS
+    keys: ClassVar[tuple[str, ...]] = KEYS[:3]
+    others: ClassVar[Mapping[str, type[Ledger]]] = {
+        "ledger/1": PartitionedReentrant,
+        "ledger/2": PartitionedWithoutHandOver,
+        "ledger/3": PartitionedInHalves,
+    }
     _settling = False
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
@@ -57,7 +74,7 @@ class PartitionedWorkload(JobsWorkload):
 
     async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
         """After the heal, this also resumes a ledger whose `resume` has failed."""
-        ref = await node.singleton(Name(self._ledger, key), timeout_s=timeout_s)
+        ref = await node.singleton(Name(self._kinds[key], key), timeout_s=timeout_s)
         if self._settling and (status := node.singletons.status_of(key)) is not None and status.paused:
             await node.singletons.resume(key, timeout_s=timeout_s)
         return ref

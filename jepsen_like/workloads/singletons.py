@@ -1,7 +1,8 @@
 """The singletons and handoff workloads: clients on all nodes call a few ledgers, and ledgers are moved.
 
 A ledger keeps a list of ids in a checkpoint. It reports each step of a call, and periodic work of a background task, to an
-external store that no fault can cut off.
+external store that no fault can cut off. The ledgers differ as users' classes do: one has no `hand_over`, and one has half of a
+change in its memory while a call is in progress.
 
 What must hold: at the end every acknowledged id is in its ledger exactly once, ids of unknown outcome at most once, and
 failed ones never. No effect of a lower fence comes after one of a higher fence; that would show two owners at the same
@@ -10,7 +11,7 @@ time, or an owner that acts after its lease. After the heal every node reaches e
 
 import asyncio
 import itertools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar
@@ -28,9 +29,10 @@ from quorate.registry import Name, Singleton, SingletonError, SingletonStatus
 from .base import PlannedOp, View, Workload, check_views, no_surprises, note_views, on_all, planned, probe
 from .context import Outcome, RunContext
 
-KEYS = tuple(f"ledger/{number}" for number in range(4))
+KEYS = tuple(f"ledger/{number}" for number in range(2))
 STEPS = 8
 BACKGROUND_S = 0.2
+MIDWAY_S = 0.03  # between the halves of a change, so that faults strike there
 CALL_S = 4.0
 READ_S = 2.0
 READY_S = 30.0  # after the heal, until a ledger can be read
@@ -105,26 +107,50 @@ class Ledger(Singleton[list[int]]):
         return True
 
 
+class LedgerWithoutHandOver(Ledger):
+    """Has nothing but its checkpoints."""
+
+    hand_over = Singleton.hand_over  # type: ignore[assignment]  # the default, which returns None
+
+
+class LedgerInHalves(Ledger):
+    """Enters the negative of an id first. No client has asked for that, so half a change shows if it becomes the state."""
+
+    async def keep(self, ids: list[int]) -> None:
+        self._ids = [*self._ids, -ids[-1]]
+        await self.context.sleep(MIDWAY_S)
+        await super().keep(ids)
+
+
 class SingletonsWorkload(Workload):
     """The workload that the module docstring describes."""
 
     name = "singletons"
     doc = "calls and moves of singletons with checkpoints; their effects are counted"
     ledger: ClassVar[type[Ledger]] = Ledger
-    keys: ClassVar[tuple[str, ...]] = KEYS
+    keys: ClassVar[tuple[str, ...]] = KEYS  # of the ledgers of that class
+    others: ClassVar[Mapping[str, type[Ledger]]] = {
+        "ledger/2": LedgerWithoutHandOver,
+        "ledger/3": LedgerInHalves,
+    }
     moves: ClassVar[float] = 0.03  # their share of the operations
 
     def __init__(self) -> None:
-        kind = self.ledger
-        own = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
-        self._ledger: type[Ledger] = type(kind.__name__, (kind,), own)
-        self.exports = (self._ledger,)
+        kinds = {**self.others, **dict.fromkeys(self.keys, self.ledger)}
+        own: dict[type[Ledger], type[Ledger]] = {
+            kind: type(
+                kind.__name__, (kind,), {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
+            )
+            for kind in dict.fromkeys(kinds.values())
+        }
+        self._kinds = {key: own[kind] for key, kind in kinds.items()}
+        self.exports = tuple(own.values())
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
-        ids = itertools.count(1)
+        ids, keys = itertools.count(1), sorted(self._kinds)
 
         def draw(stream: Stream) -> tuple[str, str, Any]:
-            key = self.keys[stream.below(len(self.keys))]
+            key = keys[stream.below(len(keys))]
             if stream.chance(self.moves):
                 return "move", key, stream.choice([*nodes, None])
             return "act", key, {"id": next(ids)}
@@ -132,7 +158,8 @@ class SingletonsWorkload(Workload):
         return planned(stream, nodes, time_s, rate, draw)
 
     def enter(self, context: RunContext, node: str) -> None:
-        self._ledger.context = context
+        for kind in self._kinds.values():
+            kind.context = context
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         here = context.node(node)
@@ -149,7 +176,7 @@ class SingletonsWorkload(Workload):
     async def _enter(self, node: Node, op: PlannedOp) -> Outcome:
         ref = await self.find(node, op.key, CALL_S)
         try:
-            count = await ref.within(CALL_S).call(self._ledger.enter, op.value["id"])
+            count = await ref.within(CALL_S).call(self._kinds[op.key].enter, op.value["id"])
         except (NoProcess, NotCallable, CallCycle, Busy) as error:
             return "fail", {**op.value, "error": type(error).__name__}
         except CallError as error:
@@ -166,7 +193,7 @@ class SingletonsWorkload(Workload):
 
     async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
         """A reference to a ledger."""
-        return await node.singleton(Name(self._ledger, key), timeout_s=timeout_s)
+        return await node.singleton(Name(self._kinds[key], key), timeout_s=timeout_s)
 
     def owned_as(self, node: Node, key: str) -> object:
         """The name under which a ledger has an owner."""
@@ -207,7 +234,7 @@ class SingletonsWorkload(Workload):
 
     async def _ids(self, node: Node, key: str) -> list[int]:
         ref = await self.find(node, key, READ_S)
-        return await ref.within(READ_S).call(self._ledger.read)
+        return await ref.within(READ_S).call(self._kinds[key].read)
 
     async def _view(self, context: RunContext, node: str) -> View:
         status = self.statuses(context.node(node))
@@ -248,6 +275,7 @@ class HandoffWorkload(SingletonsWorkload):
     name = "handoff"
     doc = "as singletons, but they move all the time, with large states"
     ledger: ClassVar[type[Ledger]] = LargeLedger
+    keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
     moves = 0.2
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:

@@ -17,7 +17,11 @@ from quorate.core.distribution.peer_state import PeerState
 from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
-from quorate.registry import Claim
+from quorate.registry import Claim, Durable
+from quorate.registry.entities.activation import Activation
+from quorate.registry.entities.held_process import HeldProcess
+from quorate.registry.entities.reminders import Reminder, Reminders
+from quorate.registry.entities.singleton import Singleton
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.names.available import AvailableNames
@@ -130,6 +134,46 @@ def handoff_loses_state() -> Planted:
         return taken
 
     return patch.object(handoff, "take_state", hasty)
+
+
+# -- states ------------------------------------------------------------------------------------------------------
+
+
+def no_hand_over_erases() -> Planted:
+    """The None of the default `hand_over` counts as a state."""
+
+    async def hand_over(self: Singleton[Any]) -> object:
+        return await usual(self) if self._quorate_hands_over else None
+
+    usual = Singleton._quorate_hand_over
+    return patch.object(Singleton, "_quorate_hand_over", hand_over)
+
+
+def half_a_message_is_kept() -> Planted:
+    """What `hand_over` returns after a message was cut off replaces the checkpoint."""
+    return patch.object(HeldProcess, "interrupted", False)
+
+
+def idle_entity_erased() -> Planted:
+    """An entity that has nothing to hand over saves None."""
+    return patch.object(Activation, "last_save", lambda self: None)
+
+
+def job_recorded_before_its_state() -> Planted:
+    """A run of a job is recorded without waiting for its changes to be saved."""
+    return patch.object(Durable, "_quorate_save", Singleton._quorate_save)
+
+
+def due_reminder_displaced() -> Planted:
+    """A reminder that is set again no longer counts, even if it has not been handled to its end."""
+    set_ = Reminders.set
+
+    async def displacing(self: Reminders, reminder: Reminder, *, starts: bool, timed: bool) -> None:
+        if (earlier := (await self.of(reminder.key)).get(reminder.name)) is not None:
+            earlier.runs = False
+        await set_(self, reminder, starts=False, timed=timed)
+
+    return patch.object(Reminders, "set", displacing)
 
 
 # -- signals between nodes -------------------------------------------------------------------------------------

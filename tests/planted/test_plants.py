@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -29,7 +29,7 @@ from quorate.core import Dependents, Pid, Process, ProcessControl
 from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
-from quorate.registry import Claim
+from quorate.registry import Claim, Durable
 from quorate.registry.backlog import Backlog
 from quorate.registry.entities.held_process import Handed
 from quorate.registry.entities.pacer import Pacer
@@ -44,6 +44,9 @@ from quorate.registry.singletons.runner import SingletonRunner
 from tests.consensus.engines.raft.virtual import run_virtual
 from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put
+from tests.contract import test_state as contract
+from tests.contract.ledgers import Checkpoints, DurableByReminderThatGoesOn, HandsOver
+from tests.contract.stage import staged, subject_of
 from tests.core.nodes import A, B
 from tests.core.nodes import World as ProcessWorld
 from tests.registry.groups.support import Box, member, merge, on, owner
@@ -506,7 +509,53 @@ def the_loser_of_a_conflict_is_merged() -> bool:
     return after_a_partition(before)
 
 
+def keeps_the_contract(kind, style, event, moment):
+    """One case of the contract suite, for one class."""
+
+    def right():
+        async def main():
+            async with staged([subject_of(kind, style)]) as stage:
+                await contract.add_to_all(stage)
+                await event(stage, moment)
+                await contract.finish(stage)
+
+        try:
+            simulate(main)
+        except AssertionError:
+            return False
+        return True
+
+    return right
+
+
+def struck_by(event):
+    async def story(stage, midway_s):
+        world, (one,) = stage.world, stage.subjects
+        world.midway_s, world.midway = midway_s, set()
+        call = asyncio.ensure_future(contract.add(stage, one))
+        await stage.until(lambda: world.midway, step_s=0.01)
+        world.midway_s = 0.0
+        await event(stage)
+        await call
+        await stage.sim.run_for(4)
+
+    return story
+
+
+def a_job_waits_for_its_state():
+    state = Mock(_changing=set(), _written=AsyncMock())
+    run(Durable._quorate_save(SimpleNamespace(state=state)))
+    return state._written.await_count == 1
+
+
 RIGHT: dict[str, Callable[[], bool]] = {
+    "no-hand-over-erases": keeps_the_contract("singleton", Checkpoints, struck_by(contract.move), 0.0),
+    "half-a-message-is-kept": keeps_the_contract("entity", HandsOver, struck_by(contract.cut), 45.0),
+    "idle-entity-erased": keeps_the_contract("entity", Checkpoints, struck_by(contract.move), 0.0),
+    "job-recorded-before-its-state": a_job_waits_for_its_state,
+    "due-reminder-displaced": keeps_the_contract(
+        "singleton", DurableByReminderThatGoesOn, struck_by(contract.kill), 1.0
+    ),
     "members-outlive-their-exit": a_member_that_exits_during_a_partition_is_gone,
     "conflict-without-merge": the_loser_of_a_conflict_is_merged,
     "vote-not-stored": a_vote_is_written,
