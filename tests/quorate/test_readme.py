@@ -129,8 +129,8 @@ def test_every_command_of_the_readme_and_the_manual_exists(tmp_path: pathlib.Pat
     known = {info.name or getattr(info.callback, "__name__", "") for info in app.registered_commands}
     known |= {group.typer_instance.info.name for group in app.registered_groups if group.typer_instance}
     manual = (ROOT / "docs" / "command.md").read_text()
-    named = set(re.findall(r"`quorate ([a-z]+)", README + manual))
-    assert named == known
+    named = set(re.findall(r"`quorate ([a-z][a-z-]*)", README + manual))
+    assert named == {name.replace("_", "-") for name in known}
 
 
 def test_every_file_that_the_documents_name_exists() -> None:

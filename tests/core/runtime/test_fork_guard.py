@@ -11,6 +11,7 @@ import quorate
 
 runner, handler, place = sys.argv[1:]
 heard = []
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore it
 
 def children():
     codes = set()

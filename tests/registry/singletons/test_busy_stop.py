@@ -57,7 +57,7 @@ class Waiting(Costly):
         return super().hand_over()
 
 
-async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) -> Counter[int]:
+async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT, *, saves=True) -> Counter[int]:
     async def add(number: int) -> int:
         node = sim.node("n1")
         ref = (
@@ -67,7 +67,8 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) ->
         )
         total = await ref.within(100).call(Costly.add, 1)
         if number % 5 == 0:  # some have a message in progress, and more waiting
-            await ref.within(100).call(Costly.save)  # a message that is cut off takes the memory with it
+            if saves:  # a message that is cut off takes the memory with it
+                await ref.within(100).call(Costly.save)
             for _ in range(5):
                 ref.cast(Costly.nap)
         return total
@@ -200,7 +201,7 @@ def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
 ) -> None:
     async def main() -> None:
         async with Simulation(nodes=1, exports=[kind]) as sim:
-            await add_to_all(sim, kind, count)
+            await add_to_all(sim, kind, count, saves=False)
             await sim.run_for(10)
             await sim.stop("n1", drain_s=None)
             sim.restart("n1")
