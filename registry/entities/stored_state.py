@@ -99,7 +99,7 @@ class StoredState:
         codec: Codec,
         clock: Clock,
         alive: Callable[[], bool],
-        on_refusal: Callable[[Exception], None],
+        on_refusal: Callable[[Exception], None] = lambda _: None,
     ) -> None:
         self._on_refusal = on_refusal
         self._owned = owned
