@@ -59,10 +59,8 @@ SOON_S = 0.02  # how often to look whether something has ended
 RETRY_S = 0.2
 CLOSED_S = 2.0  # while a move waits for reentrant calls, messages are held for this long ...
 OPEN_S = 4.0  # ... and then passed on for this long
-LIMITS = (
-    1.7  # time limits of `hand_over` to stop all entities, after one for their messages; the caller allows 3
-)
-SHORT_PART = 0.25  # of a time limit: to hold an entity for its `hand_over`, and to save its state afterwards
+LIMITS = 1.45  # time limits of `hand_over` to stop all entities, after 1.25 for their messages; the caller allows 3
+SHORT_PART = 0.25  # of a time limit: to work off the mailboxes, to cancel a message, and to save a state
 
 Left = dict[bytes, list[Any]]
 """States that are not saved, by the keys of their entities. See `Checkpoints.left`."""
@@ -297,7 +295,8 @@ class Partition(Singleton[Left]):
 
     async def _save_idle(self, entity: Activation) -> None:
         try:
-            handed = await self._state_of(entity, self.around.patience_s())
+            limit_s = self.around.patience_s()
+            handed = await self._state_of(entity, limit_s * SHORT_PART, limit_s)
         except CalleeExited:
             return
         except Exception as error:
@@ -355,14 +354,19 @@ class Partition(Singleton[Left]):
     def _leave_state(self, entity: Activation, data: bytes | None) -> None:
         self._left[entity.key] = self.checkpoints.left(entity.saved, data)
 
-    async def _state_of(self, entity: Activation, limit_s: float) -> Handed:
-        """Have an entity hand its state over, if it has begun. That may take `limit_s` seconds. Raises what `hand_over` raises."""
-        around, control, hold_s = self.around, entity.control, limit_s * SHORT_PART
+    async def _state_of(self, entity: Activation, message_s: float, limit_s: float) -> Handed:
+        """Have an entity hand its state over, if it has begun. Raises what `hand_over` raises.
+
+        The message in progress may take `message_s` seconds, and `hand_over` may take `limit_s`.
+        """
+        around, control, short_s = self.around, entity.control, limit_s * SHORT_PART
         assert control is not None
+        held = await entity.hold(around.clock, lambda: min(message_s, around.patience_s()), around.gate)
         if not around.gate():
             control.interrupt()
-        if not await entity.hold(around.clock, lambda: hold_s, lambda: True):
-            await entity.break_off(around.node, around.gate, hold_s)
+            held = await entity.hold(around.clock, lambda: short_s, lambda: True)
+        if not held:
+            await entity.break_off(around.node, around.gate, short_s)
         if not entity.begun or entity.retired:
             return Handed(None, b"")
         handed = await entity.hand_over(around.pacer, lambda: limit_s, self._encode)
@@ -481,14 +485,16 @@ class Partition(Singleton[Left]):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        began = around.clock.monotonic()
         await self._until_at_rest(patience_s)
         if around.gate():
             patience_s = around.patience_s()
+        message_s = patience_s * SHORT_PART + max(0.0, began + patience_s - around.clock.monotonic())
         cleanup_s = around.node.kernel.config.exit_deadline_s  # for what the entities have started
-        countdown = Countdown(around.pacer, LIMITS * patience_s + cleanup_s)
+        countdown = Countdown(around.pacer, message_s + LIMITS * patience_s + cleanup_s)
         while self._active:
             if staying := [entity for entity in self._active.values() if entity.stays]:
-                await asyncio.wait([self._begin_to_leave(staying, patience_s)])
+                await asyncio.wait([self._begin_to_leave(staying, message_s, patience_s)])
             for task in [entity.stopping for entity in self._active.values() if entity.stopping is not None]:
                 await countdown.wait(task)
             if self._active and countdown.left_s <= 0:
@@ -502,12 +508,14 @@ class Partition(Singleton[Left]):
                 await sleep(around.clock, SOON_S)
         return dict(self._left)
 
-    def _begin_to_leave(self, entities: list[Activation], limit_s: float) -> "asyncio.Future[None]":
+    def _begin_to_leave(
+        self, entities: list[Activation], message_s: float, limit_s: float
+    ) -> "asyncio.Future[None]":
         """Have entities stop, some in each turn of the loop. The future is resolved when the last one has begun."""
 
         def leave(entity: Activation) -> None:
             if entity.stays and not self._leaves_now(entity):
-                entity.stopping = self.around.task(self._leave(entity, limit_s))
+                entity.stopping = self.around.task(self._leave(entity, message_s, limit_s))
 
         begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.around.backlog.add(leave, entities)
@@ -515,18 +523,21 @@ class Partition(Singleton[Left]):
         return begun
 
     async def _until_at_rest(self, limit_s: float) -> None:
-        """Wait until no message is in progress, for at most `limit_s` seconds. What they wait for is passed on.
+        """Let the entities work off their mailboxes, for a short part of `limit_s` seconds. What they wait for is passed on.
 
-        Reentrant calls may wait for later messages, or for ever. While only those are left, messages are let through now and then.
+        The rest of the time belongs to the last message that has begun, because to cut it off costs the memory of its entity.
+        Reentrant calls may wait for later messages, or for ever. They get all of the time, and while only those are left,
+        messages are let through now and then.
         """
         clock = self.around.clock
         until, turns_at = clock.monotonic() + limit_s, clock.monotonic() + CLOSED_S
+        enough_at = clock.monotonic() + limit_s * SHORT_PART
         try:
             while self.around.gate() and (now := clock.monotonic()) < until:
                 until = min(until, now + self.around.patience_s())
                 controls = [entity.control for entity in self._active.values() if entity.control is not None]
                 busy = [control for control in controls if not control.at_rest]
-                if not busy:
+                if not busy or (now >= enough_at and not any(control.reentrant_calls for control in busy)):
                     return
                 if now >= turns_at and (self._open or all(control.reentrant_calls for control in busy)):
                     self._open = not self._open and now + OPEN_S + CLOSED_S < until
@@ -556,10 +567,10 @@ class Partition(Singleton[Left]):
         self._end(entity)
         return True
 
-    async def _leave(self, entity: Activation, limit_s: float) -> None:
+    async def _leave(self, entity: Activation, message_s: float, limit_s: float) -> None:
         """Stop an entity, because the partition is handed over. If its state cannot be saved, it is `left`."""
         try:
-            handed = await self._state_of(entity, limit_s)
+            handed = await self._state_of(entity, message_s, limit_s)
             if entity.begun and self._is_unsaved(entity, handed):
                 data = self._encoded(entity, handed)
                 if not await self._is_saved(entity, data, limit_s * SHORT_PART):

@@ -34,7 +34,7 @@ from quorate.registry.routing.route_machine import HELD_LIMIT
 from .activation import Activation, Passed
 from .durable import Durable
 from .held_process import Handed
-from .partition import RETIRED, RETRY_S, SAVED, SOON_S, Left, Partition
+from .partition import RETIRED, RETRY_S, SAVED, SHORT_PART, SOON_S, Left, Partition
 from .schedule import job_id
 from .singleton import Parked
 from .versions import Versioned
@@ -340,7 +340,8 @@ class SingletonPartition(Partition):
             if removed or not entity.begun:
                 self._end(entity, RETIRED if removed else SAVED)
             else:
-                await self._leave(entity, self.around.patience_s())
+                limit_s = self.around.patience_s()
+                await self._leave(entity, limit_s * SHORT_PART, limit_s)
 
     def _is_unsaved(self, entity: Activation, handed: Handed) -> bool:
         """The state of an unused singleton must not replace one that an earlier owner may have left."""

@@ -27,9 +27,6 @@ class Costly(Plain):
 
     cost_s = 0.3
 
-    async def save(self) -> None:
-        await self.checkpoint(self.n)
-
     async def nap(self) -> None:
         await asyncio.sleep(2)
 
@@ -57,7 +54,7 @@ class Waiting(Costly):
         return super().hand_over()
 
 
-async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT, *, saves=True) -> Counter[int]:
+async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT) -> Counter[int]:
     async def add(number: int) -> int:
         node = sim.node("n1")
         ref = (
@@ -67,8 +64,6 @@ async def add_to_all(sim: Simulation, kind: type[Costly], count: int = COUNT, *,
         )
         total = await ref.within(100).call(Costly.add, 1)
         if number % 5 == 0:  # some have a message in progress, and more waiting
-            if saves:  # a message that is cut off takes the memory with it
-                await ref.within(100).call(Costly.save)
             for _ in range(5):
                 ref.cast(Costly.nap)
         return total
@@ -84,6 +79,7 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
         async with Simulation(nodes=1, exports=[kind]) as sim:
             assert await add_to_all(sim, kind) == {1: COUNT}
             if "pause" in event:
+                await sim.run_for(10)  # the memory of a message that is cut off does not count
                 sim.pause("n1")
                 await sim.run_for(5)
                 sim.resume("n1")
@@ -201,7 +197,7 @@ def test_a_state_is_kept_if_its_own_hand_over_stays_within_the_limit(
 ) -> None:
     async def main() -> None:
         async with Simulation(nodes=1, exports=[kind]) as sim:
-            await add_to_all(sim, kind, count, saves=False)
+            await add_to_all(sim, kind, count)
             await sim.run_for(10)
             await sim.stop("n1", drain_s=None)
             sim.restart("n1")
