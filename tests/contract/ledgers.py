@@ -11,7 +11,7 @@ import quorate
 
 
 class World:
-    """What is outside the cluster. It steers the ledgers, and sees what they do."""
+    """What is outside the cluster. It steers the ledgers and the probes, and sees what they do."""
 
     def __init__(self, sim):
         self.sim = sim
@@ -23,6 +23,11 @@ class World:
         self.starts = Counter()
         self.acts = defaultdict(list)  # by ledger: (node, fence), in the order of time
         self.told = defaultdict(set)  # ids that a ledger has called durable, other than by a reply
+        self.broken = None  # the worker on which probes fail to start
+        self.tries = defaultdict(list)  # by probe: each `Start`, also those that failed
+        self.handed_over = set()  # probes whose `hand_over` was called
+        self.offered = defaultdict(list)  # by probe: (state, base, interrupted) of each `reconcile`
+        self.rings = defaultdict(list)  # by probe: the times at which its reminder was delivered
 
 
 class Ledger(quorate.Singleton):

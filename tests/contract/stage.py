@@ -1,12 +1,14 @@
 """A simulated cluster for the contract: one voter, which is also the client, and three workers. It uses the public API alone."""
 
 import asyncio
+import functools
+import inspect
 import itertools
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 import quorate
-from quorate.jepsen_like import Simulation
+from quorate.jepsen_like import Simulation, simulate
 
 from .ledgers import World
 
@@ -35,6 +37,15 @@ def subject_of(kind, style, **attributes):
     return Subject(kind, type(style.__name__, (style,), attributes), key)
 
 
+def subjects_of(*styles, **attributes):
+    """A subject of each kind for each style. A partitioned class may not define `reconcile`."""
+    return [
+        subject_of(kind, style, **attributes)
+        for kind, style in itertools.product(KINDS, styles)
+        if kind != "partitioned" or style.reconcile is quorate.Singleton.reconcile
+    ]
+
+
 class Stage:
     def __init__(self, sim, subjects):
         self.sim = sim
@@ -46,15 +57,15 @@ class Stage:
     def singletons(self):
         return self.sim.node(CLIENT).singletons
 
-    def export(self, formerly=None):
-        """Have the workers export the subjects' classes from their next start on. `formerly` has earlier names by key."""
-        for worker in WORKERS:
+    def export(self, formerly=None, nodes=WORKERS):
+        """Have nodes export the subjects' classes from their next start on. `formerly` has earlier names by key."""
+        for node in nodes:
             exports = quorate.Exports()
             for one in self.subjects:
                 exports.export(
                     quorate.factory(one.cls, self.world), formerly=(formerly or {}).get(one.key, ())
                 )
-            self.sim.configure(worker, exports=[exports])
+            self.sim.configure(node, exports=[exports])
 
     async def start(self, *nodes):
         for node in nodes:
@@ -78,6 +89,34 @@ class Stage:
 
     async def each(self, act, subjects=None):
         return await asyncio.gather(*map(act, self.subjects if subjects is None else subjects))
+
+    async def ask(self, method, *args, subjects=None):
+        """Call the subjects concurrently. Returns by key the reply, or the class of the error."""
+
+        async def outcome(one):
+            try:
+                return one.key, await self.call(one, method, *args)
+            except quorate.QuorateError as error:
+                return one.key, type(error)
+
+        return dict(await self.each(outcome, subjects))
+
+    async def tell(self, method, *args, subjects=None):
+        """Call the subjects concurrently. No call may fail."""
+        await self.each(lambda one: self.call(one, method, *args), subjects)
+
+    def seen(self, look):
+        """`look(key)` by key, to compare with `all_are` or `by_kind`."""
+        return {one.key: look(one.key) for one in self.subjects}
+
+    def all_are(self, value):
+        return {one.key: value for one in self.subjects}
+
+    def by_kind(self, **values):
+        return {one.key: values[one.kind] for one in self.subjects}
+
+    async def until_on(self, worker):
+        await self.until(lambda: all(self.owner(one) == worker for one in self.subjects))
 
     async def until(self, done, limit_s=CALL_S, step_s=0.05):
         until = self.sim.now + limit_s
@@ -115,6 +154,26 @@ async def staged(subjects, *, seed=1):
         await stage.each(lambda one: sim.start(CLIENT, stage.ref(one)))
         await sim.run_for(1)
         await stage.pin(FIRST)
-        await stage.until(lambda: all(stage.owner(one) == FIRST for one in subjects))
+        await stage.until_on(FIRST)
         await stage.start(SECOND)
         yield stage
+
+
+def on_stage(*styles, **attributes):
+    """Make a test of `async def test(stage, ...)`, with a subject of each kind for each style. No fence of a probe may fall."""
+
+    def decorate(story):
+        @functools.wraps(story)
+        def test(**parameters):
+            async def main():
+                async with staged(subjects_of(*styles, **attributes)) as stage:
+                    await story(stage, **parameters)
+                    fences = stage.seen(lambda key: [start.fence for start in stage.world.tries[key]])
+                    assert fences == {key: sorted(some) for key, some in fences.items()}
+
+            simulate(main)
+
+        test.__signature__ = inspect.Signature(list(inspect.signature(story).parameters.values())[1:])
+        return test
+
+    return decorate
