@@ -8,6 +8,7 @@ To rename something public, add a line to one of these two functions, and a use 
 """
 
 import asyncio
+import contextlib
 import dis
 import functools
 import inspect
@@ -15,9 +16,11 @@ import ssl
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
+from types import SimpleNamespace
 from typing import Any
 
 from quorate import consensus, core, registry
+from quorate.consensus.storage import datadir
 from quorate.core.admin.server import AdminServer
 from quorate.core.authentication.tls import checked_tls
 from quorate.core.runtime.ports import ServerTLS
@@ -36,7 +39,6 @@ def install() -> None:
     """Add the old names to everything but the harness."""
     for package in ("quorate", "quorate.core"):
         _exported(package, "Reply", core.CallerError, "CallerError")
-    _exported("quorate.registry", "SingletonOverloaded", core.MailboxFull, "MailboxFull")
     _install_servers()
     _install_settings()
     _install_nodes()
@@ -60,7 +62,8 @@ def install_in_harness(harness: Any) -> None:
         setattr(workloads, function, getattr(workloads.base, function))
     workloads.SimContext.surprises = property(_Surprises)
     _positions(harness.RunSpec, 9, "order snapshot_after_bytes", lambda rest: isinstance(rest[0], str | None))
-    _keywords(harness.FaultyNetwork, "create_server", ssl_context=("tls", _server_tls))
+    for kind in (harness.FaultyNetwork, harness.simulation.network.HostNetwork):
+        _keywords(kind, "create_server", ssl_context=("tls", _server_tls))
     _port(harness.FaultyNetwork, "__init__", "inner", _network)
 
 
@@ -84,6 +87,7 @@ def _install_servers() -> None:
         _keywords(core.ProcessControl, method, beside="concurrent")
     _member(core.Request, "give", "reply")
     _member(core.Request, "refuse", "fail")
+    _takes_reply()
     _takes_exports()
     _added(
         core.Tasks,
@@ -125,7 +129,9 @@ def _install_nodes() -> None:
     _keywords(core.AdminClient, "__init__", client_ssl=("tls", lambda one: one and (one, one)))
     _wrap(core.Links, "__init__", _contexts, ["server_ssl", "client_ssl"])
     _added(core.Links, "drained", "Node.send_patiently", _link_drained)
-    _keywords(core.RealNetwork, "create_server", ssl_context=("tls", _server_tls))
+    _added(core.Links, "known", "connected()", lambda self: self._peers.known())
+    for kind in (core.Network, core.RealNetwork):
+        _keywords(kind, "create_server", ssl_context=("tls", _server_tls))
 
 
 def _install_helpers() -> None:
@@ -153,10 +159,12 @@ def _install_stores() -> None:
     _port(consensus.RaftStoreConfig, "__init__", "plan", _plan)
     _wrap(consensus.RaftStore, "open", _transport, [])
     _keywords(consensus.RaftStore, "receive", lane="channel")
+    _keywords(consensus.Transport, "send", lane="channel")
     _added(consensus.MemoryBackend, "token", "Entropy.token(16)", lambda self: self._entropy.token(16))
     for module in (consensus, consensus.storage):
-        _keywords(module, "open_data_dir", cluster=None)
+        _takes_label(module)
         _port(module, "open_data_dir", "disk", _disk)
+    _set(consensus.DataDir, "cluster", property(_cluster, doc="Deprecated: use cluster_id."))
     for kind in (registry.Registry, registry.Singletons):
         _port(kind, "__init__", "store", _store)
     _port(registry.Singletons, "__init__", "disk", _disk)
@@ -257,7 +265,7 @@ def _wrap(owner: Any, name: str, translate: Translate, accepted: Iterable[str]) 
 
 
 def _keywords(owner: Any, name: str, **renamed: Any) -> None:
-    """Keep keyword arguments: `old="new"`, `old=("new", convert)`, or `old=None` for one that has no effect any more.
+    """Keep keyword arguments: `old="new"`, or `old=("new", convert)`.
 
     The old one wins over the new one, because `dataclasses.replace` passes both.
     """
@@ -268,10 +276,8 @@ def _keywords(owner: Any, name: str, **renamed: Any) -> None:
         for old in rules:
             if old in kwargs:
                 new, convert = rules[old][:2]
-                _warn(f"{label}({old}=)", f"{new}=" if new else "the same call without it")
-                value = convert(kwargs.pop(old))
-                if new:
-                    kwargs[new] = value
+                _warn(f"{label}({old}=)", f"{new}=")
+                kwargs[new] = convert(kwargs.pop(old))
         return args
 
     parameters = inspect.signature(getattr(owner, name)).parameters
@@ -386,6 +392,103 @@ def _takes_exports() -> None:
         current(self, kernel, owner=owner, node=node)
 
     _set(core.Tasks, "__init__", init)
+
+
+def _takes_reply() -> None:
+    """Keep the fourth argument of `Request`: its name, and what could be passed for it.
+
+    The attribute of that name cannot be kept, because `Request.reply` is a method since 9c7a5bea.
+    """
+    current = core.Request.__init__
+
+    def init(  # written out, because `_wrap` would cost each message three more calls
+        self: Any,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        caller: Any = _MISSING,
+        chain: tuple[core.Pid, ...] = (),
+        trace: object = None,
+        **deprecated: Any,
+    ) -> None:
+        if deprecated or (caller is not None and not hasattr(caller, "reply")):
+            caller = _caller(caller, deprecated)
+        current(self, method, args, kwargs, caller, chain, trace)
+
+    _set(core.Request, "__init__", init)
+
+
+def _caller(caller: Any, deprecated: Keywords) -> Any:
+    if caller is _MISSING and "reply" in deprecated:
+        _warn("Request(reply=)", "caller=")
+        caller = deprecated.pop("reply")
+    if deprecated:
+        raise TypeError(f"Request() got an unexpected keyword argument {next(iter(deprecated))!r}")
+    if caller is _MISSING:
+        raise TypeError("Request() missing 1 required argument: 'caller'")
+    if isinstance(request := getattr(caller, "__self__", None), core.Request):
+        _warn("request.reply as the caller of another Request", "request.caller")
+        return request.caller
+    if hasattr(caller, "give") and not hasattr(caller, "reply"):
+        _warn("a caller with give() and refuse()", "one with reply() and fail()")
+        return SimpleNamespace(reply=caller.give, fail=caller.refuse)
+    return caller
+
+
+def _takes_label(module: Any) -> None:
+    """Keep `open_data_dir(cluster=)`: the directory records the first label that it is given, and refuses others."""
+    current = module.open_data_dir
+
+    @functools.wraps(current)
+    async def open_data_dir(*args: Any, **kwargs: Any) -> Any:
+        if "cluster" not in kwargs:
+            return await current(*args, **kwargs)
+        _warn("open_data_dir(cluster=)", "DataDir.join()")
+        label = kwargs.pop("cluster")
+        directory = await current(*args, **kwargs)
+        try:
+            await _record_label(directory, label)
+        except BaseException:
+            directory.close()
+            raise
+        return directory
+
+    signature = inspect.signature(current)
+    cluster = inspect.Parameter("cluster", inspect.Parameter.KEYWORD_ONLY, default="")
+    _set(
+        open_data_dir,
+        "__signature__",
+        signature.replace(parameters=[*signature.parameters.values(), cluster]),
+    )
+    _set(module, "open_data_dir", open_data_dir)
+
+
+async def _record_label(directory: consensus.DataDir, label: str) -> None:
+    disk = directory.disk
+    try:
+        found = _label(directory)
+        if label and found and label != found:
+            raise consensus.WrongDataDir(
+                f"{disk.describe()} belongs to cluster {found!r}, not {label!r}. Start this node as a member of that "
+                "cluster, or give it its own data directory"
+            )
+        if (label or found) and not disk.exists(datadir.LABEL):
+            await datadir.replace_file(disk, datadir.LABEL, (label or found).encode())
+    except OSError as error:
+        raise datadir.refused(disk, error) from error
+
+
+def _label(directory: consensus.DataDir) -> str:
+    if not directory.disk.exists(datadir.LABEL):
+        old = directory.identity.format_1
+        return "" if old is None else ", ".join(old.voters)
+    with contextlib.closing(directory.disk.open(datadir.LABEL)) as file:
+        return file.read(0, file.size()).decode(errors="replace")
+
+
+def _cluster(self: consensus.DataDir) -> str:
+    _warn("DataDir.cluster", "cluster_id")
+    return _label(self)
 
 
 def _server_tls(context: ssl.SSLContext | None) -> ServerTLS | None:

@@ -19,6 +19,7 @@ from .errors import (
     RegistryError,
     SingletonConflict,
     SingletonError,
+    SingletonOverloaded,
     StaleFence,
     StateUnavailable,
 )
@@ -78,6 +79,7 @@ __all__ = [
     "Singleton",
     "SingletonConflict",
     "SingletonError",
+    "SingletonOverloaded",
     "SingletonStatus",
     "Singletons",
     "StaleFence",

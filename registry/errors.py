@@ -9,6 +9,7 @@ QuorateError
     └── SingletonError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
         ├── DoesNotStart    the singleton fails at each start: fix the cause given in the message
+        ├── SingletonOverloaded (also a MailboxFull) too many messages wait for its owner; nothing happened
         ├── StateUnavailable    the state store does not reply, lacks the state, or is another cluster's: see the message
         ├── StaleFence      the state store has a later owner, or has lost writes; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
@@ -18,7 +19,16 @@ A call through `Node.named` whose outcome is unknown raises `OwnerTimeout`, `Own
 """
 
 from quorate.consensus import OutcomeUnknown
-from quorate.core import CalleeExited, CallError, CallTimeout, NodeDown, NoProcess, Pid, QuorateError
+from quorate.core import (
+    CalleeExited,
+    CallError,
+    CallTimeout,
+    MailboxFull,
+    NodeDown,
+    NoProcess,
+    Pid,
+    QuorateError,
+)
 
 
 class RegistryError(QuorateError):
@@ -102,6 +112,10 @@ class SingletonError(RegistryError):
 
 class NotASingleton(SingletonError):
     """The class is not a `Singleton`, or this node has not exported it. Fix the program."""
+
+
+class SingletonOverloaded(SingletonError, MailboxFull):
+    """Too many messages wait on this node for the owner of the singleton. Nothing happened: wait and call again."""
 
 
 class DoesNotStart(SingletonError, CallError):

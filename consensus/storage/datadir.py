@@ -4,6 +4,7 @@
     identity     the record of this module, replaced as a whole
     session      the session that the node holds (`session_file.py`)
     incomplete   exists while the directory is filled with a restored state
+    label        the text, in UTF-8, that a program has passed as the deprecated `cluster=` (`quorate/aliases.py`)
     log-end      what is known of the log's last segment (`log_end.py`)
     log/         segments (`wal.py`)
     snapshots/   (`snapshots.py`)
@@ -34,6 +35,7 @@ from .records import pack, unpack
 IDENTITY = "identity"
 LOCK = "lock"
 INCOMPLETE = "incomplete"
+LABEL = "label"
 FORMAT = 3
 CONVERTING = 128 + FORMAT
 DIR_ID_BYTES = 16

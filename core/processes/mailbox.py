@@ -78,10 +78,17 @@ class MailboxMonitor:
         self.over_limit: dict[int, _OverLimit] = {}
         self._loop = loop
 
-    def admits(self, cell: Receiver, limit: MailboxLimit, message: object, size: int) -> bool:
+    def admits(
+        self,
+        cell: Receiver,
+        limit: MailboxLimit,
+        message: object,
+        size: int,
+        error: type[MailboxFull] = MailboxFull,
+    ) -> bool:
         """Whether another message may enter a mailbox that has reached its limit.
 
-        If not, a call fails with `MailboxFull`. With the policy "refuse", other messages raise `Busy`.
+        If not, a call fails with `error`. With the policy "refuse", other messages raise `Busy`.
         """
         state = self.over_limit.get(cell.pid.serial)
         if state is None:
@@ -105,10 +112,12 @@ class MailboxMonitor:
                 what = "1 message was" if state.lost == 1 else f"{state.lost} messages were"
                 done = "dropped" if limit.policy == "drop" else "refused"
                 _report(cell, limit, f"its mailbox is full, and {what} {done}", size)
-        self._tell_sender(cell, limit, message)
+        self._tell_sender(cell, limit, message, error)
         return False
 
-    def _tell_sender(self, cell: Receiver, limit: MailboxLimit, message: object) -> None:
+    def _tell_sender(
+        self, cell: Receiver, limit: MailboxLimit, message: object, error: type[MailboxFull]
+    ) -> None:
         full = (
             f"{limit.size_bytes} bytes"
             if cell.waiting_bytes() >= limit.size_bytes
@@ -116,7 +125,7 @@ class MailboxMonitor:
         )
         text = f"the mailbox of {cell.describe()} is full ({full}), so nothing was sent"
         if type(message) is Request and message.caller is not None:
-            message.fail(MailboxFull(text))
+            message.fail(error(text))
         elif limit.policy == "refuse":
             raise Busy(f"{text}; wait until it has handled some, then retry")
 

@@ -8,6 +8,7 @@ calls answered. It never runs users' code.
 from collections.abc import Callable
 from contextvars import Context
 
+from quorate.core.errors import MailboxFull
 from quorate.core.processes.calls import Request, no_process
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.config import MailboxLimit
@@ -24,14 +25,22 @@ class Proxy(Cell):
     It ignores exit signals. It exits with its node, or by `stop_process`.
     """
 
-    __slots__ = ("_accept", "_waiting")
+    __slots__ = ("_accept", "_error", "_waiting")
 
     def __init__(
-        self, kernel: Kernel, pid: Pid, accept: Accept, label: str, waiting: Callable[[], int], limit: int
+        self,
+        kernel: Kernel,
+        pid: Pid,
+        accept: Accept,
+        label: str,
+        waiting: Callable[[], int],
+        limit: int,
+        error: type[MailboxFull] = MailboxFull,
     ) -> None:
         super().__init__(kernel, pid, Context(), label)
         self._accept = accept
         self._waiting = waiting
+        self._error = error
         self.limit = MailboxLimit(limit, "refuse") if limit else None
 
     def accept(self, message: object) -> None:
@@ -40,7 +49,7 @@ class Proxy(Cell):
             if (
                 limit is None
                 or (size := self._waiting()) < limit.messages
-                or self.kernel.mailboxes.admits(self, limit, message, size)
+                or self.kernel.mailboxes.admits(self, limit, message, size, self._error)
             ):
                 self._accept(message)
         elif type(message) is Request:
@@ -66,13 +75,19 @@ class Proxy(Cell):
 
 
 def start_proxy(
-    kernel: Kernel, accept: Accept, label: str, *, waiting: Callable[[], int] = lambda: 0, limit: int = 0
+    kernel: Kernel,
+    accept: Accept,
+    label: str,
+    *,
+    waiting: Callable[[], int] = lambda: 0,
+    limit: int = 0,
+    error: type[MailboxFull] = MailboxFull,
 ) -> Proxy:
     """Start a proxy on this node. `accept` must not raise.
 
     `waiting` returns how many messages the callback has not handled yet. While there are `limit` or more (0: no
-    limit), the proxy refuses messages as a full mailbox does. Call `eased` when there are fewer.
+    limit), the proxy refuses messages as a full mailbox does, and calls raise `error`. Call `eased` when there are fewer.
     """
-    cell = Proxy(kernel, kernel.new_pid(), accept, label, waiting, limit)
+    cell = Proxy(kernel, kernel.new_pid(), accept, label, waiting, limit, error)
     kernel.adopt(cell)
     return cell

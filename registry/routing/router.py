@@ -38,7 +38,7 @@ from quorate.core import (
     start_proxy,
 )
 from quorate.registry.backlog import Backlog
-from quorate.registry.errors import DoesNotStart
+from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
@@ -221,6 +221,7 @@ class SingletonProxy:
             f"singleton {self.term!r}",
             waiting=lambda: (self.instead or self).route.waiting,
             limit=HELD_LIMIT,
+            error=SingletonOverloaded,
         )
 
     def __str__(self) -> str:

@@ -227,7 +227,110 @@ def test_the_helpers_of_core_work():
     assert core.decode_answer(core.Codec(), 0, core.Codec().encode(7)) == (7, None)
     assert core.Peer("a@h:1", 1, incarnation=3, features=frozenset(), address=None).incarnation == 3
     assert len(consensus.MemoryBackend(quorate.Timing(), core.real_runtime(None).entropy).token()) == 16
-    assert registry.SingletonOverloaded is quorate.MailboxFull
+
+
+@pytest.mark.parametrize("by_keyword", [True, False])
+def test_a_request_is_made_with_an_old_reply_or_that_of_another_request(by_keyword):
+    def request(method, args, reply):
+        return (
+            core.Request(method, args, {}, reply=reply)
+            if by_keyword
+            else core.Request(method, args, {}, reply)
+        )
+
+    async def main():
+        async with process_node() as node:
+            echo, answers = await node.start(Echo), asyncio.Queue()
+            old = SimpleNamespace(give=answers.put_nowait, refuse=answers.put_nowait)
+            node.kernel.request(echo.pid, request("echo", (1,), old))
+            assert await asyncio.wait_for(answers.get(), 10) == 1
+            node.kernel.request(echo.pid, request("nothing", (), old))
+            assert isinstance(await answers.get(), quorate.NotCallable)
+
+            def double(call):
+                node.kernel.request(echo.pid, request(call.method, (2 * call.args[0],), call.reply))
+
+            assert await node.call(core.start_proxy(node.kernel, double, "twice").pid, Echo.echo, 2) == 4
+            assert not request("echo", (), None).is_open()
+
+    with deprecated(*["caller="] * by_keyword, "reply() and fail()", "request.caller"):
+        run(main())
+    with pytest.raises(TypeError, match="caller"):
+        core.Request("echo", (), {})
+    with pytest.raises(TypeError, match="answer"):
+        core.Request("echo", (), {}, None, answer=1)
+
+
+def test_a_call_to_an_overloaded_singleton_raises_the_error_of_both_releases():
+    async def main():
+        async with jepsen_like.Simulation(nodes=3, exports=[Ledger]) as sim:
+            await sim.run_for(2)
+            node = sim.node("n1")
+            ledger = await node.singleton(quorate.Name(Ledger, "l"))
+            await node.singletons.pause("l")
+            await sim.run_for(1)
+            with pytest.raises(quorate.Busy):
+                for _ in range(10_001):
+                    ledger.cast(Ledger.post, 1)
+            with pytest.raises(registry.SingletonOverloaded) as raised:
+                await ledger.call(Ledger.post, 1)
+            return raised.value
+
+    error = jepsen_like.simulate(main)
+    for kind in (registry.SingletonError, registry.RegistryError, quorate.CallError, quorate.MailboxFull):
+        assert isinstance(error, kind)
+
+
+def test_links_know_their_peers_also_after_a_loss():
+    async def main():
+        runtime, names = core.real_runtime(None), [f"{app}@127.0.0.1:{free_port()}" for app in "ab"]
+        a, b = (core.ProcessNode(name, runtime=runtime, creation=1) for name in names)
+        links = core.Links(runtime, name=a.name, creation=1, cookie=COOKIE, listener=a)
+        a.attach(links)
+        b.attach(core.Links(runtime, name=b.name, creation=1, cookie=COOKIE, listener=b))
+        async with a, b:
+            assert links.known() == frozenset()
+            await a.connect(b.name)
+            assert links.known() == {b.name}
+            links.disconnect(b.name)
+            assert (links.connected(), links.known()) == ({}, {b.name})
+
+    with deprecated("connected()"):
+        run(main())
+
+
+def test_a_data_directory_keeps_the_label_of_its_cluster_and_refuses_another(tmp_path):
+    async def label(**cluster):
+        real = core.real_runtime(tmp_path)
+        with contextlib.closing(real.disk):
+            opening = consensus.open_data_dir(real.disk, "a@h:1", token=real.entropy.token, **cluster)
+            with contextlib.closing(await opening) as directory:
+                return directory.cluster
+
+    async def main():
+        assert [await label(), await label(cluster="billing"), await label()] == ["", "billing", "billing"]
+        with pytest.raises(consensus.WrongDataDir, match="'billing', not 'mail'"):
+            await label(cluster="mail")
+        assert [await label(cluster=""), await label(cluster="billing")] == ["billing", "billing"]
+
+    with deprecated("cluster_id", "DataDir.join"):
+        run(main())
+
+
+def test_the_network_of_a_simulation_takes_the_old_keyword():
+    async def main():
+        async with jepsen_like.Simulation(nodes=1) as sim:
+
+            async def listen():
+                network = sim.node("n1").runtime.network
+                server = await network.create_server(asyncio.Protocol, "0.0.0.0", 8000, ssl_context=None)
+                with contextlib.closing(server):
+                    return server.port()
+
+            return await sim.start("n1", listen())
+
+    with deprecated("tls="):
+        assert jepsen_like.simulate(main) == 8000
 
 
 @pytest.mark.parametrize("subclass", [False, True], ids=["by its shape", "as a subclass"])
@@ -331,7 +434,7 @@ def test_replicas_agree_over_an_old_transport(tmp_path):
             await stores[names[0]].txn([], [consensus.Put(b"key", b"value")], timeout_s=60)
             return (await stores[names[2]].get(b"key", timeout_s=60)).value
 
-    with deprecated("plan=", "VoterPlan.listed", "plan", "without it", "all methods", "channel="):
+    with deprecated("plan=", "VoterPlan.listed", "plan", "DataDir.join", "all methods", "channel="):
         assert run(main()) == b"value"
 
 
