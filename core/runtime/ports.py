@@ -178,7 +178,7 @@ class Disk(Protocol):
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Rename atomically, replacing `target`. Durable after `sync_dir` of the directory."""
+        """Rename atomically, replacing `target`. Durable after `sync_dir` of the directories of both names."""
         ...
 
     def remove(self, path: str) -> None:

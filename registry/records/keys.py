@@ -15,7 +15,7 @@
     su/<name>  fences of the first release's states       durable; see `unlisted.py`
     sb/        the id by which a database knows the cluster  see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
-    sk/<name>  these are in use                           durable, written by owners
+    sk/<name>  these are in use; a recent write's fence   durable, written by owners
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
