@@ -225,7 +225,17 @@ class Singleton(GenServer, Generic[State]):
         That is the last checkpoint, or what `hand_over` returned later; None if there never was any. Also called on
         the same instance if a handoff was called off. May be `async def`. No message is handled before it has
         returned. If it raises, the singleton is started again after a delay.
+
+        A class that does not define this method starts without its stored state, which is logged. Then the result of `hand_over`
+        does not replace that state.
         """
+        if state is not None and type(self).take_over is Singleton.take_over:
+            self.__dict__["_quorate_hands_over"] = False
+            current_log(LOGGER).warning(
+                "%r starts without its stored state, because %s defines no take_over(self, state); the next checkpoint replaces it",
+                self.name,
+                type(self).__qualname__,
+            )
         return None
 
     async def run(self) -> None:
@@ -243,7 +253,8 @@ class Singleton(GenServer, Generic[State]):
 
         No message is in progress: those that took too long were cancelled (after 30 s; after 5 s if the node
         stops; immediately if it has lost its session). After that, the state may have half of a message's changes. So
-        it goes only to `reconcile`, and the last checkpoint stands. `@reentrant` calls, jobs and `run` do not count as messages here.
+        it goes only to `reconcile`, and the last checkpoint stands. `@reentrant` calls, jobs and `run` do not count as messages here:
+        they run beside other messages, so they have to leave the state whole at each `await`.
         """
         return None
 

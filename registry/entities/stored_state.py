@@ -33,13 +33,17 @@ CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None
 
 
 class Table(MutableMapping[Any, Any]):
-    """Rows by key, in no particular order. A key is anything that can be a name; 1, 1.0 and True are different keys."""
+    """Rows by key, in no particular order. A key is anything that can be a name; 1, 1.0 and True are different keys.
 
-    __slots__ = ("_name", "_state")
+    A table is a view of the rows that its name has now. `dict(table)` is a copy.
+    """
+
+    __slots__ = ("_assignments", "_name", "_state")
 
     def __init__(self, state: "StoredState", name: bytes) -> None:
         self._state = state
         self._name = name
+        self._assignments = state._assignments
 
     def __getitem__(self, key: Any) -> Any:
         data = self._rows().get(encode_name(key))
@@ -89,7 +93,8 @@ class Table(MutableMapping[Any, Any]):
 class StoredState:
     """`Durable.state`. A name that has no value is an empty `Table`, and a `dict` that is assigned becomes one.
 
-    Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, and `RuntimeError` after `hand_over`.
+    Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, `ValueError` for the view of a table that has just been
+    replaced, and `RuntimeError` after `hand_over`.
     """
 
     def __init__(
@@ -110,6 +115,8 @@ class StoredState:
         self._alive = alive
         self._values: dict[bytes, bytes] = {}
         self._tables: dict[bytes, dict[bytes, bytes]] = {}  # none is empty
+        self._assignments = 0
+        self._replaced: dict[bytes, int] = {}  # tables since the last write, and `_assignments` before that
         self._unsaved: dict[bytes, bytes | None] = {}
         self._saving: Pending[None] | None = None  # the last write
         self._saved_at: float | None = None
@@ -135,11 +142,19 @@ class StoredState:
         part = _encoded(name)
         table = Table(self, part)
         new: dict[bytes, bytes | None]
+        if isinstance(value, Table) and value._state._replaced.get(value._name, -1) >= value._assignments:
+            source = f"state[{value._name.decode()!r}]"
+            raise ValueError(
+                f"{source} has just been replaced, so this view of it has lost its rows; copy them before, with dict({source})"
+            )
         if isinstance(value, dict | Table):
             new = {table._part(key): self._encode(row) for key, row in value.items()}
             new[part] = None
         else:
             new = {part: self._encode(value)}
+        if table and not (isinstance(value, Table) and value._name == part):
+            self._replaced[part] = self._assignments
+        self._assignments += 1
         table.clear()
         for changed, data in new.items():
             self._change(changed, data)
@@ -265,6 +280,7 @@ class StoredState:
             self._abandon()
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
+        self._replaced.clear()
         if not changes or self._failure is not None or self._retired is not None:
             return
 

@@ -1,0 +1,98 @@
+"""A first mistake in the way that a class keeps its state is not silent, and loses nothing."""
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import simulate
+
+from .stage import FIRST, KINDS, SECOND, staged, subject_of
+
+
+class Count(quorate.Singleton):
+    n = 0
+
+    def __init__(self, world):
+        pass
+
+    async def add(self):
+        self.n += 1
+        await self.checkpoint(self.n)
+
+    def read(self):
+        return self.n
+
+
+class ForgetsTakeOver(Count):
+    def hand_over(self):
+        return self.n
+
+
+class TakesOver(ForgetsTakeOver):
+    def take_over(self, state):
+        self.n = state or 0
+
+
+class BecomesDurable(Count, quorate.Durable):
+    pass
+
+
+class MovesATable(quorate.Durable):
+    def __init__(self, world):
+        pass
+
+    def take_over(self, state):
+        self.pending = self.state["pending"]
+
+    def add(self, key):
+        self.pending[key] = 1
+
+    def send(self, copy):
+        batch = dict(self.pending) if copy else self.pending
+        self.state["pending"] = {}
+        self.state["sending"] = batch
+
+    def keep(self):
+        self.state["sending"] = self.pending
+
+    def read(self):
+        return sorted(self.state["pending"]), sorted(self.state["sending"])
+
+
+async def deploy(stage, style):
+    for one in stage.subjects:
+        one.cls = subject_of(one.kind, style).cls
+        one.cls.__qualname__ = one.key
+    stage.export()
+    for worker in (FIRST, SECOND):
+        await stage.sim.stop(worker)
+    await stage.start(FIRST, SECOND)
+
+
+@pytest.mark.parametrize("mistake", [ForgetsTakeOver, BecomesDurable])
+def test_a_class_that_does_not_take_its_checkpoint_over_says_so_and_keeps_it(mistake, caplog):
+    async def main():
+        async with staged([subject_of(kind, TakesOver) for kind in KINDS]) as stage:
+            await stage.each(lambda one: stage.call(one, "add"))
+            await deploy(stage, mistake)
+            assert await stage.each(lambda one: stage.call(one, "read")) == [0, 0, 0]
+            await deploy(stage, TakesOver)
+            assert await stage.each(lambda one: stage.call(one, "read")) == [1, 1, 1]
+
+    simulate(main)
+    assert "TakesOver defines no take_over" in caplog.text
+
+
+def test_a_table_that_was_just_replaced_is_not_taken_for_a_copy():
+    async def main():
+        async with staged([one := subject_of("entity", MovesATable)]) as stage:
+            await stage.call(one, "add", "a")
+            with pytest.raises(quorate.CallError, match=r"dict\(state\['pending'\]\)"):
+                await stage.call(one, "send", False)
+            assert await stage.call(one, "read") == (["a"], [])
+            await stage.call(one, "send", True)
+            assert await stage.call(one, "read") == ([], ["a"])
+            await stage.call(one, "add", "b")
+            await stage.call(one, "keep")
+            assert await stage.call(one, "read") == (["b"], ["b"])
+
+    simulate(main)
