@@ -29,7 +29,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 
 from .checked import Adapted, CheckedStore
 from .coordination import CoordinationStates
-from .port import Changes, Fence, StateStore
+from .port import Changes, Erasure, Fence, StateStore
 from .records import Stored
 from .tenancy import Tenancy
 from .voters import VoterStates
@@ -167,7 +167,7 @@ class Owned:
 
         async def attempt() -> None:
             token, parts = await self._load(key)
-            await self.save(key, token, dict.fromkeys(parts))
+            await self.save(key, token, Erasure(dict.fromkeys(parts)))
 
         return self.run(attempt)
 

@@ -14,6 +14,10 @@ Changes = Mapping[bytes, bytes | None]
 """New values by part. None deletes the part."""
 
 
+class Erasure(dict[bytes, bytes | None]):
+    """Changes that delete all parts of a state. A store may delete the state as a whole instead."""
+
+
 class Fence(NamedTuple):
     """Orders all writes of one owner. Compare fences as tuples. Each number is below 2**63.
 

@@ -27,7 +27,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 
 from . import journal, replica
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
-from .port import Changes, Fence, stale
+from .port import Changes, Erasure, Fence, stale
 from .replica import Mark, Page
 from .sqlite import Database
 
@@ -137,7 +137,8 @@ class VoterStates:
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         if changes and self._store.peek(FENCES + owner).value is None and await self.fence(owner) is None:
             raise stale(self, fence)
-        record = journal.encode_record(sized(owner) + sized(key), changes) if changes else None
+        listed = None if isinstance(changes, Erasure) else changes  # all its parts may fit into no record
+        record = journal.encode_record(sized(owner) + sized(key), listed) if changes else None
         await self._write(owner, fence, record)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
