@@ -86,7 +86,7 @@ class Route:
     """The state machine of one name on one node.
 
     `linked` says whether there is a link with a host, and causes one to be made if there is none. The loss of a link that
-    it has found must be reported to `host_down`.
+    it has found must be reported to `host_down`. Sequences and tokens begin `after` those of any earlier route of the name.
     """
 
     __slots__ = (
@@ -105,17 +105,17 @@ class Route:
         "_token",
     )
 
-    def __init__(self, linked: Callable[[Pid], bool]) -> None:
+    def __init__(self, linked: Callable[[Pid], bool], after: int = 0) -> None:
         self._linked = linked
         self._phase = Phase.IDLE
         self._owner: Owner | None = None  # the owner according to the store, as last seen
         self._owner_revision = 0  # the store's revision at which that was true
         self._label: Owner | None = None  # the ownership that sent messages are addressed to
         self._dead = 0  # ownerships up to this fence have ended, even if `_owner` says otherwise
-        self._token = 0
+        self._token = after
         self._flushes = 0  # how often the present flush was repeated
-        self._sequence = 0
-        self._lost_up_to = 0  # messages up to this sequence were given up; nothing more is done for them
+        self._sequence = after
+        self._lost_up_to = after  # messages up to this sequence were given up; nothing more is done for them
         self._held: deque[tuple[object, bool]] = deque()
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
@@ -135,6 +135,16 @@ class Route:
     def waiting(self) -> int:
         """The number of messages held here."""
         return len(self._held) + len(self._bounced)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is no owner, and no message is held or in flight."""
+        return self._phase is Phase.IDLE and not self.waiting and not self._in_flight
+
+    @property
+    def last_number(self) -> int:
+        """The highest sequence or token that was used."""
+        return max(self._sequence, self._token)
 
     # Messages of this node
 

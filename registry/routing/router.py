@@ -10,7 +10,7 @@ owner is still working on it.
 import asyncio
 from collections.abc import Callable, Coroutine
 from inspect import isfunction
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.core import (
@@ -55,6 +55,7 @@ UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or 
 AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover, thousands may be unsettled
 CLOSED_AT_ONCE = 100  # proxies stopped in one turn of the loop
 GONE_AFTER_S = 0.3  # how long a host whose session has ended may take to return unhandled messages
+FREE_AFTER_S = 5.0  # for which the proxy of a removed singleton stays, so that calls fail immediately
 REPEATS = 5  # of an idempotent call: it may be the call itself that ends one owner after the other
 _NOT_HANDLED = (NoProcess, NotConnected, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
 
@@ -77,16 +78,25 @@ S_co = TypeVar("S_co", bound=GenServer, covariant=True)
 
 
 class SingletonRef(Ref[S_co]):
-    """A reference to a singleton, through the proxy on this node. On another node, it uses the proxy there."""
+    """A reference to a singleton, through the proxy on this node. On another node, it uses the proxy there.
 
-    __slots__ = ("name",)
+    The proxy of a removed singleton is freed. A reference that is used after that gets a new one.
+    """
 
-    def __init__(self, proxy: Ref[S_co], name: bytes) -> None:
-        self._kernel, self.pid, self._timeout_s = proxy._kernel, proxy.pid, proxy._timeout_s
-        self.name = name
+    __slots__ = ("_proxy", "name")
+
+    def __init__(self, proxy: "SingletonProxy", timeout_s: float | None) -> None:
+        self._kernel, self._timeout_s = proxy.router.node.kernel, timeout_s
+        self._proxy, self.name = proxy, proxy.name
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
         _call = Ref.call
+
+        @property
+        def pid(self):
+            if self._proxy.freed and not self._proxy.router.closed:
+                self._proxy = self._proxy.router.proxy(self.name)
+            return self._proxy.process.pid
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
@@ -126,7 +136,13 @@ class SingletonRef(Ref[S_co]):
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":
         """See `Ref.within`."""
-        return SingletonRef(super().within(timeout_s), self.name)
+        return SingletonRef(self._proxy, super().within(timeout_s)._timeout_s)
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is SingletonRef and (self._kernel, self.name) == (other._kernel, other.name)
+
+    def __hash__(self) -> int:
+        return hash(self.name)
 
     def __repr__(self) -> str:
         return f"Ref(singleton {decode_name(self.name)!r})"
@@ -137,11 +153,12 @@ class EntityRef(SingletonRef[S_co]):
 
     __slots__ = ("key",)
 
-    def __init__(self, proxy: Ref[S_co], name: bytes, key: bytes) -> None:
-        super().__init__(proxy, name)
-        self.key = key
+    def __init__(self, proxy: "SingletonProxy", timeout_s: float | None, key: bytes) -> None:
+        super().__init__(proxy, timeout_s)
+        self.pid, self.key = proxy.process.pid, key
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
+        pid = Ref.pid  # a plain attribute, because the proxy of a partition is never freed
 
         async def _call(self, method, /, *args, **kwargs):
             """See `Ref.call`."""
@@ -159,7 +176,7 @@ class EntityRef(SingletonRef[S_co]):
 
     def within(self, timeout_s: float | None) -> "EntityRef[S_co]":
         """See `Ref.within`."""
-        return EntityRef(Ref.within(self, timeout_s), self.name, self.key)
+        return EntityRef(self._proxy, Ref.within(self, timeout_s)._timeout_s, self.key)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, EntityRef) and (self.pid, self.key) == (other.pid, other.key)
@@ -211,7 +228,8 @@ class SingletonProxy:
         self.router = router
         self.name = name
         self.term = decode_name(name)
-        self.route = Route(router.linked)
+        self.route = Route(router.linked, router.last_number)
+        self.freed = False
         self.instead: SingletonProxy | None = (
             None  # gets all messages: the class of this partition has another identity
         )
@@ -354,7 +372,7 @@ class SingletonProxy:
                     self._fail(effect)
         else:
             self.router.unsettled.pop(self.name, None)
-        if self.name in self.router.removed:
+        if self.freed or self.name in self.router.removed:
             for effect in self.route.removed():
                 assert isinstance(effect, Fail)
                 self._fail(effect)
@@ -465,25 +483,27 @@ class Router:
         self.transport = transport
         self._add_partition = add_partition
         self._proxies: dict[bytes, SingletonProxy] = {}
-        self.removed: dict[bytes, None] = {}  # singletons with a proxy that were removed
+        self.removed: dict[
+            bytes, float
+        ] = {}  # singletons with a proxy that were removed, and when to free it
+        self.last_number = 0  # of the routes that were freed; hosts may still remember it
         self._unsure: dict[bytes, float] = {}
         """Names that this node did not know, or not for certain, when they got a proxy; and that time."""
         self.unsettled: dict[bytes, SingletonProxy] = {}  # by name: those whose route is in such a phase
         self.lost_links = LostLinks(node.runtime.clock, transport.submit, self._proxies)
-        self._closed = False
+        self.closed = False
         self._backlog = Backlog(node.runtime.clock)
         self.codec.extend(SingletonRef, Code.SINGLETON_REF, lambda ref: ref.name, self._received_ref)
         self.codec.extend(EntityRef, Code.ENTITY_REF, lambda ref: [ref.name, ref.key], self._received_entity)
 
     def ref(self, name: bytes) -> SingletonRef[Any]:
         """A reference to the singleton with that (encoded) name."""
-        return SingletonRef(Ref(self.node.kernel, self.proxy(name).process.pid), name)
+        return SingletonRef(self.proxy(name), self.node.kernel.config.call_timeout_s)
 
     def entity(self, name: bytes, key: bytes) -> EntityRef[Any]:
         """A reference to the entity with that encoded key, in the partition `name`."""
         proxy = self.proxy(name)
-        proxy = proxy.instead or proxy
-        return EntityRef(Ref(self.node.kernel, proxy.process.pid), proxy.name, key)
+        return EntityRef(proxy.instead or proxy, self.node.kernel.config.call_timeout_s, key)
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
         match plain:
@@ -494,7 +514,7 @@ class Router:
     def _received_ref(self, name: object) -> SingletonRef[Any]:
         if not isinstance(name, bytes):
             raise DecodeError(f"{name!r:.100} is not the encoded name of a singleton")
-        if self._closed:
+        if self.closed:
             raise DecodeError(f"{self.node.name} is stopping, so it cannot reach singletons any more")
         return self.ref(name)
 
@@ -503,7 +523,7 @@ class Router:
         proxy = self._proxies.get(name)
         if proxy is None:
             proxy = SingletonProxy(self, name)
-            if self._closed:
+            if self.closed:
                 self.node.kernel.stop_process(proxy.process.pid, "shutdown")
                 return proxy
             self._proxies[name] = proxy
@@ -519,7 +539,7 @@ class Router:
 
     async def _need_partition(self, proxy: SingletonProxy) -> None:
         name = await self._add_partition(proxy.name)
-        if name != proxy.name and not self._closed:
+        if name != proxy.name and not self.closed:
             self.transport.submit(proxy.give_way, self.proxy(name))
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
@@ -533,7 +553,7 @@ class Router:
         if self.directory.is_wanted(name):
             self.removed.pop(name, None)
         elif proxy is not None and not is_partition(name):
-            self.removed[name] = None
+            self.removed.setdefault(name, self.node.runtime.clock.monotonic() + FREE_AFTER_S)
             proxy.perform([])
         elif proxy is not None and proxy.instead is None:
             self.transport.task(self._need_partition(proxy))
@@ -584,6 +604,17 @@ class Router:
             proxy = self.unsettled.pop(name)
             proxy.report_lost_links()
             proxy.perform(proxy.route.tick())
+        now = self.node.runtime.clock.monotonic()
+        due = list(takewhile(lambda name: self.removed[name] <= now, self.removed))
+        self._backlog.add(lambda name: self.transport.submit(self._free, name), due)
+
+    def _free(self, name: bytes) -> None:
+        """Stop the proxy of a removed singleton, unless it is still in use."""
+        proxy = self._proxies.get(name)
+        if name in self.removed and proxy is not None and proxy.route.is_empty:
+            del self._proxies[name], self.removed[name]
+            self.last_number, proxy.freed = max(self.last_number, proxy.route.last_number), True
+            self.node.kernel.stop_process(proxy.process.pid, "normal")
 
     def linked(self, host: Pid) -> bool:
         """Whether there is a link with this host, which is then watched. If there is none, one is begun."""
@@ -601,7 +632,7 @@ class Router:
 
     async def close(self) -> None:
         """Stop the proxies, and fail the calls that wait."""
-        self._closed = True
+        self.closed = True
         while self._proxies:
             for name in list(islice(self._proxies, CLOSED_AT_ONCE)):
                 proxy = self._proxies.pop(name)

@@ -30,12 +30,16 @@ from quorate.registry.states.port import StateStore
 
 from .context import HostConfig, HostContext
 from .earlier_states import Offers
+from .ownership_machine import Phase
 from .runner import SingletonRunner
 from .runner_base import WRITE_AGAIN_S
 
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
 WAITING_LIMIT = (
     1000  # with more such names, each message has two of them checked, so that no flood outruns the ticks
+)
+FREE_AFTER_S = (
+    5.0  # for which the runner of a removed singleton still answers for messages that it has forwarded
 )
 RUNNERS_AT_A_TIME = 25  # notified of a session in one turn of the loop: a few milliseconds
 
@@ -59,7 +63,7 @@ class Host(HostContext):
         super().__init__(node, store, directory, transport, parking, config, changed, ref, entity_ref, states)
         self.runners: dict[bytes, SingletonRunner] = {}
         self.lost_links = LostLinks(self.clock, transport.submit, self.runners)
-        # Names that are not in the store, or have waiting messages: when the last message arrived.
+        # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
         self._waiting: OrderedDict[bytes, float] = OrderedDict()
         self._session = 0
         self._closing = False
@@ -112,6 +116,8 @@ class Host(HostContext):
                 runner.want_changed()
             if self._session:
                 runner.session_opened(self._session)
+            if name not in self.directory.wants:
+                self._waiting[name] = self.now()
         return runner
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
@@ -128,6 +134,8 @@ class Host(HostContext):
             runner.want_changed()
         if not self.directory.is_wanted(name):
             self.offers.changed(name)
+            if runner is not None:
+                self._waiting[name] = self.now()
 
     def partitioned_changed(self, partition: bytes, name: bytes) -> None:
         if (running := self._singleton_partition(partition)) is not None:
@@ -209,10 +217,14 @@ class Host(HostContext):
         runner.caught_up_to(directory.known_revision)
         if directory.known_as_of > last_came:
             runner.perform(runner.delivery.refuse_beyond(directory.known_revision))
-        if runner.delivery.waiting:
+        if not runner.delivery.waiting and directory.is_wanted(name):
+            return
+        busy = runner.delivery.waiting or runner.owned or runner.machine.phase is not Phase.IDLE
+        if busy or (runner.gained and self.now() < last_came + FREE_AFTER_S):
             self._waiting[name] = last_came
-        elif name not in directory.wants and runner.instance is None:
-            del self.runners[name]  # there is no such singleton
+        else:  # there is no such singleton
+            del self.runners[name]
+            self.moved.discard(name)
 
     def close(self) -> None:
         """Acquire nothing any more, and give up what runs."""

@@ -287,7 +287,7 @@ class Caller(Ledger):
     async def neighbour(self, key: int) -> Ref[Ledger]:
         own: Any = Ref.of(self)
         kind: Any = type(own)
-        return cast("Ref[Ledger]", kind(own, own.name, encode_name(key)))
+        return cast("Ref[Ledger]", kind(own._proxy, own._timeout_s, encode_name(key)))
 
 
 def same_partition(singles: Singles, one: int, other: int) -> bool:
