@@ -12,7 +12,8 @@
 | `CancelledError` otherwise                       | `CalleeExited`  | after exit  | exits           |
 | anything else                                    | `RemoteError`   | after exit  | crashes         |
 
-"After exit" means after `terminate`, when the process's name is free and its files are closed.
+"After exit" means after `terminate`, when the process's name is free and its files are closed. An exception group
+of nothing but errors for the caller counts as the first of them.
 """
 
 from asyncio import CancelledError

@@ -116,6 +116,7 @@ def raises(*kinds: type[Exception]) -> Callable[[F], F]:
     """Declare exceptions that a method raises for its caller. They end the call, but not the server.
 
     `CallerError` describes what callers on other nodes get. In a cast, such an exception is dropped.
+    If a `TaskGroup` fails with only such exceptions, the caller gets the first one.
     """
     if not kinds or not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
         raise TypeError("raises() takes exception types: @raises(KeyError, MyError)")
@@ -130,10 +131,23 @@ def raises(*kinds: type[Exception]) -> Callable[[F], F]:
 
 def for_the_caller(method: object, error: BaseException) -> Exception | None:
     """The exception that a method raised on purpose for its caller, or None if it was not on purpose."""
+    told = expected_in(error, getattr(method, "_quorate_raises", ()))
+    return None if told is None else as_raised_in_caller(told)
+
+
+def expected_in(error: BaseException, kinds: tuple[type[Exception], ...]) -> Exception | None:
+    """The exception in a `CallerError`, or `error` if it is one of `kinds`. Otherwise None.
+
+    An exception group, as a `TaskGroup` raises it, stands for its first exception if all of them are expected.
+    """
     if isinstance(error, CallerError):
-        return as_raised_in_caller(error.error)
-    kinds: tuple[type[Exception], ...] = getattr(method, "_quorate_raises", ())
-    return as_raised_in_caller(error) if kinds and isinstance(error, kinds) else None
+        return error.error
+    if isinstance(error, kinds):
+        return error
+    if isinstance(error, BaseExceptionGroup):
+        found = [expected_in(one, kinds) for one in error.exceptions]
+        return None if any(one is None for one in found) else found[0]
+    return None
 
 
 def as_raised_in_caller(error: Exception) -> Exception:

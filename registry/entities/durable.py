@@ -18,13 +18,13 @@ from typing import Any
 
 from quorate.core import (
     CalleeExited,
-    CallerError,
     CallRejected,
     Exit,
     ProcessControl,
     call_method,
     current_log,
 )
+from quorate.core.servers.replies import expected_in
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 from quorate.registry.states.owned import Pending
@@ -151,7 +151,7 @@ async def _saved(state: StoredState, work: Awaitable[Any], told: tuple[type[Exce
     try:
         return await work
     except BaseException as error:
-        replies = isinstance(error, (CallerError, CallRejected, Exit, *told))
+        replies = isinstance(error, CallRejected | Exit) or expected_in(error, told) is not None
         raise
     finally:
         state._end(message, completed=replies)

@@ -30,7 +30,6 @@ When not to use it: for state that several nodes may serve concurrently, or that
 without checkpoints.
 """
 
-import contextlib
 import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
@@ -42,7 +41,6 @@ from inspect import isawaitable, iscoroutinefunction, signature
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin
 
 from quorate.core import (
-    CallerError,
     DecodeError,
     Exports,
     Factory,
@@ -54,6 +52,7 @@ from quorate.core import (
     method_name,
 )
 from quorate.core.scheduling import cleanup
+from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
@@ -483,9 +482,12 @@ async def _remind(server: Singleton[Any], delivery: Due) -> None:
                 "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
             )
             return False
-        with contextlib.suppress(CallerError, *getattr(method, "_quorate_raises", ())):  # as in a cast
+        try:
             if isawaitable(result := call_method(method, server, args, {})):
                 await result
+        except BaseException as error:
+            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
+                raise
         return True
 
     await delivery.handle(call)
