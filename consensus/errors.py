@@ -16,21 +16,13 @@ DataDirError (core)
     └── LogCorrupt          a record that had been synced cannot be read back
 """
 
-from quorate.core import DataDirError, QuorateError
-
-
-class StoreError(QuorateError):
-    """Base class: the coordination store did not carry out an operation."""
+from quorate.core import DataDirError
+from quorate.core.errors import OutcomeUnknown as OutcomeUnknown  # noqa: PLC0414 -- exported from here
+from quorate.core.errors import StoreError as StoreError  # noqa: PLC0414 -- as above
 
 
 class NoQuorum(StoreError):
     """No majority of the voters replies. Nothing happened; retry later."""
-
-    outage = True
-
-
-class OutcomeUnknown(StoreError):
-    """The request was sent, but no reply arrived. It may or may not have happened, or may still happen."""
 
     outage = True
 
@@ -56,7 +48,10 @@ class StoreStopped(StoreError):
 
 
 class DiskFailed(StoreError):
-    """A write or sync failed on this node's disk. The node no longer takes part; the others continue."""
+    """A write or sync failed on this node's disk. The node no longer takes part; the others continue.
+
+    The request was not sent. A write that was under way raises `OutcomeUnknown` instead.
+    """
 
 
 class DataDirInUse(DataDirError):

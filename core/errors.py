@@ -38,18 +38,32 @@ QuorateError
 │   ├── OtherCluster        the peer belongs to another cluster
 │   ├── LinkForbidden       the topology of this node or of the peer does not allow the link
 │   └── HandshakeFailed     the peer disconnected, timed out or sent an invalid handshake
+├── StoreError              the root of the branch in `consensus/errors.py`
+│   └── OutcomeUnknown      also catches `CallTimeout`, `CalleeExited`, and any `NodeDown` but `NotConnected`
 └── (other packages add their own branches in their `errors.py`)
 """
 
 from functools import cached_property
-from typing import ClassVar
+from typing import ClassVar, Literal, Self
 
 ERRORS_PAGE = "docs/errors.md"
 """Where the errors are explained. Each class in an `errors.py` has an anchor there."""
 
 
 class QuorateError(Exception):
-    """Root of every error that this library raises on purpose."""
+    """Root of every error that this library raises on purpose.
+
+    `outcome` says whether the call or write that raised the error has happened:
+
+    * `"no"`: nothing happened, so it can be repeated.
+    * `"unknown"`: it may have happened, or may still happen. Read the current state, then decide.
+    * `"yes"`: it has happened, at least in part. Do not simply repeat it.
+
+    An error that a method passes to its caller (`raises`, `CallerError`) keeps the outcome of the method's own operation.
+    """
+
+    outcome: Literal["no", "unknown", "yes"] = "unknown"
+    """Whether the operation has happened. An error may have another outcome than its class."""
 
     outage: ClassVar[bool] = False
     """Whether the cluster had no majority for a while. Supervisors do not count restarts caused by such an error."""
@@ -63,6 +77,11 @@ class QuorateError(Exception):
         link = link_to(type(self))
         return [f"See {link}"] if link else []
 
+    def with_outcome(self, outcome: Literal["no", "unknown", "yes"]) -> Self:
+        """Set the outcome of this one error, and return the error."""
+        self.outcome = outcome
+        return self
+
 
 def link_to(kind: type) -> str | None:
     """Return the link that explains a class of errors, or the nearest of its bases. None if there is none."""
@@ -74,6 +93,8 @@ def link_to(kind: type) -> str | None:
 
 class ConfigError(QuorateError):
     """An argument, a file or a setting is wrong: correct it and start again."""
+
+    outcome = "no"
 
 
 class CookieError(ConfigError):
@@ -87,6 +108,8 @@ class DataDirError(ConfigError):
 class EncodeError(QuorateError):
     """A value cannot be sent or stored. `path` names the offending part, as in `args[1].socket`."""
 
+    outcome = "no"
+
     def __init__(self, message: str, path: str = "") -> None:
         super().__init__(message)
         self.path = path
@@ -94,6 +117,8 @@ class EncodeError(QuorateError):
 
 class TooLarge(QuorateError):
     """A value or frame of `size_bytes` is over `limit_bytes`: make it smaller."""
+
+    outcome = "no"
 
     def __init__(self, message: str, *, size_bytes: int = 0, limit_bytes: int = 0) -> None:
         super().__init__(message)
@@ -104,28 +129,72 @@ class TooLarge(QuorateError):
 class Busy(QuorateError):
     """The send queue or the mailbox of the receiver is full. The message was not sent: wait and send again."""
 
+    outcome = "no"
+
 
 class DecodeError(QuorateError):
     """Bytes from a peer or a file are invalid."""
+
+    outcome = "no"
+
+
+class StoreError(QuorateError):
+    """Base class: the coordination store did not carry out an operation."""
+
+    __module__ = "quorate.consensus.errors"  # a part of the name by which other nodes know the class
+    outcome = "no"
+
+
+class OutcomeUnknown(StoreError):
+    """A request was sent, but no reply arrived. It may or may not have happened, or may still happen.
+
+    The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome is always
+    unknown: `CallTimeout`, `CalleeExited`, and any `NodeDown` but `NotConnected`. `except StoreError` does not catch those.
+    """
+
+    __module__ = "quorate.consensus.errors"  # as above
+    outcome = "unknown"
+    outage = True
+
+
+class _CaughtByOutcome(type):
+    """The metaclass of call errors that are an `OutcomeUnknown` if, and only if, their `outcome` is "unknown".
+
+    Inheritance cannot say that. It would make a timeout a `StoreError`, and `NotConnected`, which is a `NodeDown`, an
+    `OutcomeUnknown`. `except` ignores `__subclasscheck__`, and looks only at the method resolution order.
+    """
+
+    def mro(cls) -> list[type]:
+        order = super().mro()
+        if next(vars(kind)["outcome"] for kind in order if "outcome" in vars(kind)) != "unknown":
+            return [kind for kind in order if kind is not OutcomeUnknown]
+        if OutcomeUnknown not in order:
+            order.insert(order.index(CallError) + 1, OutcomeUnknown)
+        return order
 
 
 class CallError(QuorateError):
     """A call gave no result."""
 
+    outcome = "unknown"
+    outage = False  # in the subclasses that are an `OutcomeUnknown` too
 
-class CallTimeout(CallError):
+
+class CallTimeout(CallError, metaclass=_CaughtByOutcome):
     """No reply in time. The outcome is unknown: the callee may still carry out the call."""
 
 
 class NoProcess(CallError):
     """There is no such process. Nothing happened."""
 
+    outcome = "no"
 
-class NodeDown(CallError):
+
+class NodeDown(CallError, metaclass=_CaughtByOutcome):
     """The link to the callee's node was lost. The outcome is unknown, unless this is a `NotConnected`."""
 
 
-class CalleeExited(CallError):
+class CalleeExited(CallError, metaclass=_CaughtByOutcome):
     """The callee exited with `reason` while it handled the call. The outcome is unknown."""
 
     def __init__(self, message: str, reason: object = None) -> None:
@@ -136,6 +205,8 @@ class CalleeExited(CallError):
 class CallCycle(CallError):
     """The call would have waited for itself. Nothing happened. `path` holds the processes of the cycle."""
 
+    outcome = "no"
+
     def __init__(self, message: str, path: tuple[object, ...] = ()) -> None:
         super().__init__(message)
         self.path = path
@@ -143,6 +214,8 @@ class CallCycle(CallError):
 
 class NotCallable(CallError):
     """The process has no such public method. Nothing happened."""
+
+    outcome = "no"
 
 
 class MailboxFull(Busy, CallError):
@@ -154,29 +227,45 @@ class TooManyProcesses(Busy, CallError):
 
 
 class RemoteError(CallError):
-    """The called method raised an exception, described by `type_name`, `text` and `traceback_text`."""
+    """The called method raised an exception, described by `type_name`, `text` and `traceback_text`.
+
+    The outcome is "yes": the method ran until it raised. It is "unknown" if the exception is one of this library, which may
+    be about a write in doubt, or about the delivery of the call itself.
+    """
+
+    outcome = "yes"
 
     def __init__(self, type_name: str, text: str, traceback_text: str = "") -> None:
         super().__init__(f"{type_name}: {text}" if text else type_name)
         self.type_name = type_name
         self.text = text
         self.traceback_text = traceback_text
+        if str(type_name).startswith(("quorate.core.", "quorate.consensus.", "quorate.registry.")):
+            self.outcome = "unknown"
 
 
 class ResultLost(CallError):
     """The call was carried out, but its result is too large, or of a type that one of the two nodes does not export."""
 
+    outcome = "yes"
+
 
 class HandlerExists(CallError):
     """The event manager already has a handler with that id. Nothing happened."""
+
+    outcome = "no"
 
 
 class NoHandler(CallError):
     """The event manager has no such handler. Nothing happened."""
 
+    outcome = "no"
+
 
 class SupervisorError(CallError):
     """A supervisor did not carry out a request."""
+
+    outcome = "no"
 
 
 class ChildStartFailed(SupervisorError):
@@ -218,6 +307,8 @@ class TooManyChildren(SupervisorError):
 class ApplicationFailed(QuorateError):
     """An application could not be started, or has exited without being stopped. `reason` says why."""
 
+    outcome = "no"
+
     def __init__(self, message: str, application: str = "", reason: object = None) -> None:
         super().__init__(message)
         self.application = application
@@ -227,6 +318,8 @@ class ApplicationFailed(QuorateError):
 class LocalNameTaken(QuorateError):
     """Another process of this node has that name; `owner` is its pid."""
 
+    outcome = "no"
+
     def __init__(self, message: str, owner: object = None) -> None:
         super().__init__(message)
         self.owner = owner
@@ -235,11 +328,14 @@ class LocalNameTaken(QuorateError):
 class LinkError(QuorateError):
     """A connection to a peer could not be made. If it was `refused`, nothing listens at that address."""
 
+    outcome = "no"
     refused = False
 
 
 class NotConnected(NodeDown, LinkError):
     """There is no link to the node, because it cannot be reached or a topology forbids it. Nothing was sent."""
+
+    outcome = "no"
 
 
 class LinkForbidden(LinkError):

@@ -14,8 +14,8 @@ QuorateError
         ├── StaleFence      the state store has a later owner, or has lost writes; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
 
-A call through `Node.named` whose outcome is unknown raises `OwnerTimeout`, `OwnerUnreachable` or `OwnerExited`. Each is an
-`OutcomeUnknown`, and also the error that any other `Ref` raises in that case.
+A call through `Node.named` whose outcome is unknown raises `OwnerTimeout`, `OwnerUnreachable` or `OwnerExited`. Each is
+the error that any other `Ref` raises in that case, and also a `StoreError`.
 """
 
 from quorate.consensus import OutcomeUnknown
@@ -34,6 +34,8 @@ from quorate.core import (
 class RegistryError(QuorateError):
     """Base class of the errors that the registry raises."""
 
+    outcome = "no"
+
 
 class NameTaken(RegistryError):
     """`owner` has had the name since `fence`. Use that process, or monitor it and retry after it has exited."""
@@ -51,6 +53,8 @@ class ClaimLost(RegistryError):
 
     Operations that need the claim raise this error. It is also the exit reason, or the message, that notifies
     the owner of the loss. `owner` is the process that owns the name now, if known.
+
+    The outcome is "no", but "unknown" if an attempt to write a stored state or a reminder had got no reply before.
     """
 
     outage = True
@@ -80,22 +84,16 @@ class ConflictLost(ClaimLost):
     orderly = True
 
 
-class OwnerTimeout(OutcomeUnknown, CallTimeout):
+class OwnerTimeout(CallTimeout, OutcomeUnknown):
     """The owner of a name has not replied in time. It may still carry out the call."""
 
-    outage = False
 
-
-class OwnerUnreachable(OutcomeUnknown, NodeDown):
+class OwnerUnreachable(NodeDown, OutcomeUnknown):
     """The link to the owner of a name was lost during a call. It may have carried out the call."""
 
-    outage = False
 
-
-class OwnerExited(OutcomeUnknown, CalleeExited):
+class OwnerExited(CalleeExited, OutcomeUnknown):
     """The owner of a name exited with `reason` while it handled a call."""
-
-    outage = False
 
 
 class NotLocal(RegistryError):
@@ -130,7 +128,10 @@ class StateUnavailable(SingletonError):
 
 
 class StaleFence(SingletonError):
-    """The state store has refused a write, because it has a higher fence, or has lost earlier writes. Nothing was stored."""
+    """The state store has refused a write, because it has a higher fence, or has lost earlier writes.
+
+    Nothing was stored. The outcome is "unknown" if an earlier attempt at this write had got no reply.
+    """
 
 
 class SingletonConflict(SingletonError):

@@ -141,7 +141,7 @@ class AdminClient:
         finally:
             del self._waiting[number]
         if not succeeded:
-            raise RemoteError(str(result), text)
+            raise RemoteError(str(result), text).with_outcome("unknown")
         return result
 
     async def close(self) -> None:
@@ -174,4 +174,5 @@ class AdminClient:
             self._connection.close(reason)
         for answer in self._waiting.values():
             if not answer.done():
-                answer.set_exception(LinkError(f"the connection to {self.node} was lost: {reason}"))
+                lost = LinkError(f"the connection to {self.node} was lost: {reason}")
+                answer.set_exception(lost.with_outcome("unknown"))

@@ -112,7 +112,8 @@ def decode_result(codec: Codec, kind: int, body: bytes) -> tuple[Any, Exception 
             return None, ResultLost(
                 f"the call was carried out, but its result cannot be decoded here: {error}"
             )
-        return None, RemoteError("DecodeError", f"the error of the call cannot be decoded here: {error}")
+        text = f"the error of the call cannot be decoded here: {error}"
+        return None, RemoteError("DecodeError", text).with_outcome("unknown")
     match kind, value:
         case 0, _:  # VALUE
             return value, None

@@ -263,7 +263,7 @@ class Incoming:
             if error is None:
                 raise DecodeError("a failure has no error")
         except DecodeError as bad:
-            pending.fail(bad)
+            pending.fail(bad.with_outcome("unknown"))
             raise
         pending.fail(error)
 

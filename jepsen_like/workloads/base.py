@@ -209,8 +209,8 @@ async def probe(
         invoked = context.invoke(f"probe/{key}/{node}", "probe", key)
         try:
             await action()
-        except OutcomeUnknown:
-            context.complete(invoked, "info", {"error": "OutcomeUnknown"})
+        except OutcomeUnknown as error:
+            context.complete(invoked, "info", {"error": type(error).__name__})
         except QuorateError as error:
             context.complete(invoked, "fail", {"error": type(error).__name__})
         else:

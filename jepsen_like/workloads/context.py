@@ -9,7 +9,15 @@ import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, ClassVar, TypeVar
 
-from quorate.consensus import DiskFailed, NoQuorum, OutcomeUnknown, Overloaded, SessionLost, StoreStopped
+from quorate.consensus import (
+    DiskFailed,
+    NoQuorum,
+    OutcomeUnknown,
+    Overloaded,
+    SessionLost,
+    StoreError,
+    StoreStopped,
+)
 from quorate.core import Address, Clock, ConfigError, QuorateError, sleep
 from quorate.jepsen_like.history import Completion, History, Op, Process
 from quorate.jepsen_like.simulation import Simulation, Stream
@@ -169,6 +177,8 @@ class RunContext:
         except (NoQuorum, SessionLost, StoreStopped, Overloaded) as error:
             type_, result = "fail", {"error": type(error).__name__}
         except (OutcomeUnknown, DiskFailed) as error:
+            if not isinstance(error, StoreError):  # a workload that makes calls handles their errors itself
+                self.surprise(f"{f} {key}", error)
             type_, result = "info", {"error": type(error).__name__}
         except (QuorateError, AssertionError, LookupError, ValueError, TypeError, AttributeError) as error:
             self.surprise(f"{f} {key}", error)

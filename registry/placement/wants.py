@@ -188,7 +188,9 @@ class Wants:
                 await self._stopped(key)
         except (StoreError, TimeoutError):
             where = decode_owner(self._codec, own_record).node
-            raise SingletonError(f"{term_of(name)!r} was removed, but it may still run on {where}") from None
+            raise SingletonError(
+                f"{term_of(name)!r} was removed, but it may still run on {where}"
+            ).with_outcome("yes") from None
 
     def _is_partitioned(self, item: KeyValue) -> bool:
         try:
@@ -213,7 +215,7 @@ class Wants:
         except (StoreError, TimeoutError):
             raise SingletonError(
                 f"{want.key!r} was removed, but it may still run. Its name is free when the owner of its partition has stopped it"
-            ) from None
+            ).with_outcome("yes") from None
 
     async def _stopped(self, name: bytes) -> None:
         """Wait until a removed singleton has stopped. A new one of that name may have been added since."""

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from quorate.consensus import Get, Put, Store, StoreError, present, unchanged
 from quorate.core import Clock, Subject, TooLarge, sleep, timeout
@@ -336,6 +336,7 @@ class Owned:
 
     async def _run(self, attempt: Callable[[], Awaitable[T]], until: float) -> T | Exception:
         clock, delay_s = self._stores.clock, FIRST_DELAY_S
+        outcome: Literal["no", "unknown"] = "no"
         async with self._turn:
             while self.lasts():
                 if self._error is not None and clock.monotonic() > until:
@@ -347,16 +348,16 @@ class Owned:
                     async with timeout(clock, ATTEMPT_S):
                         result = await attempt()
                 except FINAL as error:
-                    return error
+                    return error.with_outcome(outcome)
                 except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-                    self._error = error
+                    self._error, outcome = error, "unknown"
                     self._stores.report(self.name, error)
                 else:
                     self._error = None
                     return result
                 await sleep(clock, delay_s)
                 delay_s = min(2 * delay_s, MAX_DELAY_S)
-        return ClaimLost(decode_name(self.name), self._ownership())
+        return ClaimLost(decode_name(self.name), self._ownership()).with_outcome(outcome)
 
     def _fence(self, era: int) -> Fence:
         self._writes += 1
