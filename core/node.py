@@ -189,7 +189,7 @@ class ProcessNode:
         if self.runtime.monitor_loop is not None and self._config.slow_s < math.inf:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
-        self._kernel = kernel
+        self._kernel, kernel.owner = kernel, self
         node_opened(kernel)
         self.set_tracer(self._tracer)
         self._remote.open(kernel, self._start_exported)

@@ -82,6 +82,7 @@ class Kernel:
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = self.restarts = 0
         self.tracer: Tracer | None = None
+        self.owner: object = None  # the node, which sets this
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)

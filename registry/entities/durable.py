@@ -1,10 +1,5 @@
 """`Durable`: a singleton or entity whose state is in a state store, and is saved before each reply.
 
-    class Scheduler(quorate.Durable):
-        def add(self, id: str, job: Job) -> int:
-            self.state["jobs"][id] = job
-            return len(self.state["jobs"])
-
 The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
 """
 
@@ -31,12 +26,29 @@ from quorate.registry.states.owned import Pending
 
 from .reminders import Unsaved
 from .singleton import LastSave, Singleton
-from .stored_state import CURRENT_MESSAGE, Message, StoredState
+from .stored_state import CURRENT_MESSAGE, Message, StoredState, without_views
 from .versions import Versioned, require_readable, unmarked
 
 
 class Durable(Singleton[Any]):
-    """See the module. `state` is loaded before `take_over`. Export the dataclasses in it, or list them: `state_types = [Job]`."""
+    """A singleton or entity whose `state` is saved before each reply.
+
+        class Scheduler(quorate.Durable):
+            def add(self, id: str, job: Job) -> int:
+                self.state["jobs"][id] = job
+                return len(self.state["jobs"])
+
+    * `state` has values and tables by name, and is loaded before `take_over`. A name without a value is an empty table.
+    * Export the dataclasses in it, or list them: `state_types = [Job]`.
+    * A caller never learns of a change that is not durable. While the store is away, the reply waits.
+    * The changes of one message are saved together. If it crashes, they are not saved.
+    * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
+      assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
+    * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
+      to leave the state whole at each `await`. Call `await self.state.save()` before an effect elsewhere that needs the state durable.
+    * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
+      again from the store.
+    """
 
     _quorate_stored: StoredState | None = None
 
@@ -71,6 +83,7 @@ class Durable(Singleton[Any]):
             kernel.clock,
             lambda: not kernel.has_ended(pid),
             partial(_refused, self._quorate_cell.need_control()),
+            partial(_lost_change, kernel.limited_log.warning, type(self).__qualname__, self.name),
         )
         await stored._load()
         self._quorate_stored = stored
@@ -129,13 +142,24 @@ def _refused(control: ProcessControl, error: Exception) -> None:
         control.submit(crash, concurrent=True).add_done_callback(Future.exception)  # nobody waits for it
 
 
+def _lost_change(warn: Callable[..., None], kind: str, name: object, where: str) -> None:
+    warn(
+        "%s %r has changed a copy of %s in place, and has not assigned it, so that change is not saved. To save it, assign "
+        "the changed value to %s. To change it only for your own use, copy it first",
+        kind,
+        name,
+        where,
+        where,
+    )
+
+
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
     told = getattr(method, "_quorate_raises", ())
 
     async def run(server: Durable, args: Any, kwargs: Any) -> Any:
         result = call_method(method, server, args, kwargs)
-        return await result if type(result) is CoroutineType else result
+        return without_views(await result if type(result) is CoroutineType else result)
 
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:

@@ -130,8 +130,19 @@ class HostServices(Protocol):
     def dropped(self, parked: Parked[Any]) -> None: ...
 
 
+class _OwnNode:
+    """The `Node` on which this object runs, from `__init__` on. A subclass may assign or define its own `node`."""
+
+    def __get__(self, server: GenServer | None, kind: type | None = None) -> Any:
+        if server is None:  # a dataclass would take this descriptor for the default of its field `node`
+            raise AttributeError("only a singleton that runs has a node; its class has none")
+        return server._quorate_cell.kernel.owner
+
+
 class Singleton(GenServer, Generic[State]):
     """Base class of singletons. `__init__` gets the arguments of its `factory`; `name` and `fence` are set before `take_over`.
+
+    `node` is the `Node` on which it runs, unless the class assigns or defines its own.
 
     The cluster knows the class by its module and name. With `class Ledger(Singleton[Books], name="ledger")`, both may change.
 
@@ -165,6 +176,7 @@ class Singleton(GenServer, Generic[State]):
 
     name: object = None
     fence: int = 0
+    node: Any = _OwnNode()
     _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
@@ -181,6 +193,9 @@ class Singleton(GenServer, Generic[State]):
     _quorate_takes_over = False  # `take_over` is in progress
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
+        nodes = [vars(base)["node"] for base in cls.__mro__ if "node" in vars(base)]
+        if isinstance(nodes[0], _OwnNode) and len(nodes) > 1:  # a base that is listed later has its own
+            cls.node = nodes[1]
         super().__init_subclass__(**kwargs)
         if name is not None:
             cls._quorate_name = _checked_name(name)

@@ -5,18 +5,23 @@ returns a copy, and what is in memory is what will be stored.
 """
 
 import asyncio
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import suppress
 from contextvars import ContextVar
 from itertools import islice
-from typing import Any
+from typing import Any, NoReturn
 
-from quorate.core import Clock, Codec, Timer
+from quorate.core import Clock, Codec, QuorateError, Timer
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.owned import FINAL, Owned, Pending
 
+from .copies import Copies, can_change
+
 SAVE_S = 1.0  # after which a change is saved if no reply has needed it
 AT_ONCE = 2000  # parts that are sorted into their tables in one turn of the loop
+REPORTED_LIMIT = 16  # names whose lost changes an object remembers having reported
 VERSION = b"\0version"
 
 
@@ -32,9 +37,17 @@ class Message:
 CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
 
 
-class Table(MutableMapping[Any, Any]):
-    """Rows by key, in no particular order. A key is anything that can be a name; 1, 1.0 and True are different keys.
+class _NoValue(KeyError, TypeError):
+    """A name without a value was used like a number or a list."""
 
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
+class Table(MutableMapping[Any, Any]):
+    """Rows by key. A key is anything that can be a name; 1, 1.0 and True are different keys.
+
+    The rows are in the order of their keys: numbers, then strings, then tuples, then other types. Reading a row returns a copy.
     A table is a view of the rows that its name has now. `dict(table)` is a copy.
     """
 
@@ -46,15 +59,24 @@ class Table(MutableMapping[Any, Any]):
         self._assignments = state._assignments
 
     def __getitem__(self, key: Any) -> Any:
-        data = self._rows().get(encode_name(key))
+        data = self._rows().get(encoded := encode_name(key))
         if data is None:
             raise KeyError(key)
-        return self._state._decode(data)
+        return self._state._read(b"%s\0%s" % (self._name, encoded), data)
 
     def __setitem__(self, key: Any, value: Any) -> None:
         if self._name in self._state._values:
             raise TypeError(f"state[{self._name.decode()!r}] is no longer a table")
-        self._state._change(self._part(key), self._state._encode(value))
+        self._state._change(self._part(key), self._state._encode(value), value)
+
+    def get(self, key: Any, /, default: Any = None) -> Any:
+        return self[key] if key in self else self._state._default(self._part(key), default)
+
+    def setdefault(self, key: Any, default: Any = None, /) -> Any:
+        if key in self:
+            return self[key]
+        self[key] = default
+        return self._state._default(self._part(key), default)
 
     def __delitem__(self, key: Any) -> None:
         if key not in self:
@@ -65,7 +87,7 @@ class Table(MutableMapping[Any, Any]):
         return encode_name(key) in self._rows()
 
     def __iter__(self) -> Iterator[Any]:
-        return map(decode_name, list(self._rows()))
+        return map(decode_name, list(self._state._in_order(self._name)))
 
     def __len__(self) -> int:
         return len(self._rows())
@@ -76,12 +98,24 @@ class Table(MutableMapping[Any, Any]):
     def popitem(self) -> tuple[Any, Any]:
         if not self:
             raise KeyError("the table is empty")
-        key = decode_name(next(reversed(self._rows())))
+        key = decode_name(self._state._in_order(self._name)[-1])
         return key, self.pop(key)
 
     def clear(self) -> None:
+        self._state._orders.pop(self._name, None)
         for key in list(self._rows()):
             self._state._change(b"%s\0%s" % (self._name, key), None)
+
+    def _not_a_value(self, other: object = None) -> NoReturn:
+        name = repr(self._name.decode())
+        if self:
+            raise TypeError(f"state[{name}] is a table, so it cannot be used like a number or a list")
+        raise _NoValue(
+            f"state[{name}] has no value yet: assign one first, or read it with state.get({name}, default)"
+        )
+
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = _not_a_value
+    __lt__ = __le__ = __gt__ = __ge__ = _not_a_value
 
     def _rows(self) -> dict[bytes, bytes]:
         return self._state._tables.get(self._name, {})
@@ -90,8 +124,34 @@ class Table(MutableMapping[Any, Any]):
         return b"%s\0%s" % (self._name, encode_name(key))
 
 
+def _rank(key: object) -> tuple[Any, ...]:
+    """What sorts keys of any types."""
+    if isinstance(key, int | float):
+        return 0, key
+    if isinstance(key, str):
+        return 1, key
+    if isinstance(key, tuple):
+        return 2, tuple(map(_rank, key))
+    return 3, key if isinstance(key, bytes) else encode_name(key)
+
+
+def _position(encoded: bytes) -> tuple[Any, ...]:
+    return *_rank(decode_name(encoded)), encoded
+
+
+def without_views(reply: Any) -> Any:
+    """A reply in which a table, or each table in a dict such as `dict(state)`, is replaced by a copy."""
+    if type(reply) is Table:
+        return dict(reply)
+    if type(reply) is dict and Table in map(type, reply.values()):
+        return {key: dict(one) if type(one) is Table else one for key, one in reply.items()}
+    return reply
+
+
 class StoredState:
     """`Durable.state`. A name that has no value is an empty `Table`, and a `dict` that is assigned becomes one.
+
+    `dict(state)` has the values and the tables, sorted by name. Reading a value returns a copy: see `Durable`.
 
     Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, `ValueError` for the view of a table that has just been
     replaced, and `RuntimeError` after `hand_over`.
@@ -105,7 +165,9 @@ class StoredState:
         clock: Clock,
         alive: Callable[[], bool],
         on_refusal: Callable[[Exception], None] = lambda _: None,
+        on_lost_change: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._on_lost_change = on_lost_change
         self._on_refusal = on_refusal
         self._owned = owned
         self._key = key
@@ -115,6 +177,9 @@ class StoredState:
         self._alive = alive
         self._values: dict[bytes, bytes] = {}
         self._tables: dict[bytes, dict[bytes, bytes]] = {}  # none is empty
+        self._orders: dict[bytes, list[bytes]] = {}  # the sorted keys of the tables that were iterated
+        self._copies: dict[Message | None, Copies] = {}  # by reader; None: outside of messages
+        self._reported: tuple[bytes, ...] = ()  # names with a lost change
         self._assignments = 0
         self._replaced: dict[bytes, int] = {}  # tables since the last write, and `_assignments` before that
         self._unsaved: dict[bytes, bytes | None] = {}
@@ -130,13 +195,25 @@ class StoredState:
 
     def __getitem__(self, name: str) -> Any:
         part = _encoded(name)
-        return self._decode(self._values[part]) if part in self._values else Table(self, part)
+        return self._read(part, self._values[part]) if part in self._values else Table(self, part)
 
     def get(self, name: str, default: Any = None) -> Any:
         """The value or the table with this name; `default` if there is no value and no row."""
         if name not in self:
-            return default
+            return self._default(_encoded(name), default)
         return self[name]
+
+    def keys(self) -> list[str]:
+        """The names that have a value or rows, sorted."""
+        return sorted(name.decode() for name in (*self._values, *self._tables) if name)
+
+    def values(self) -> list[Any]:
+        """The values and tables, in the order of their names."""
+        return [self[name] for name in self]
+
+    def items(self) -> list[tuple[str, Any]]:
+        """The names with their values and tables."""
+        return [(name, self[name]) for name in self]
 
     def __setitem__(self, name: str, value: Any) -> None:
         part = _encoded(name)
@@ -157,7 +234,7 @@ class StoredState:
         self._assignments += 1
         table.clear()
         for changed, data in new.items():
-            self._change(changed, data)
+            self._change(changed, data, value)
 
     def __delitem__(self, name: str) -> None:
         self[name] = {}
@@ -166,7 +243,7 @@ class StoredState:
         return _encoded(name) in self._values or _encoded(name) in self._tables
 
     def __iter__(self) -> Iterator[str]:
-        return iter([name.decode() for name in (*self._values, *self._tables) if name])
+        return iter(self.keys())
 
     def __repr__(self) -> str:
         return f"StoredState({', '.join(self)})"
@@ -217,6 +294,8 @@ class StoredState:
     def _end(self, message: Message, *, completed: bool) -> None:
         """A message is over. If it was not `completed`, its changes must not be saved, so all unsaved ones are dropped."""
         message.over = True
+        if (copies := self._copies.pop(message, None)) is not None and completed:
+            self._report(copies.lost(over=True))
         if message in self._changing:
             self._changing.remove(message)
             if not completed:
@@ -237,8 +316,44 @@ class StoredState:
     def _encode(self, value: object) -> bytes:
         return self._codec.encode(value, "the value", failed="cannot be stored, so nothing was changed")
 
-    def _decode(self, data: bytes) -> Any:
-        return self._codec.decode(data, limited=False)
+    def _read(self, part: bytes, data: bytes) -> Any:
+        value = self._codec.decode(data, limited=False)
+        if can_change(value):
+            self._watch(part, data, value)
+        return value
+
+    def _default(self, part: bytes, value: Any) -> Any:
+        """An empty container that stands for a missing part is watched like a copy."""
+        if type(value) in (list, dict, set) and not value:
+            with suppress(QuorateError):
+                self._watch(part, self._encode(value), value)
+        return value
+
+    def _watch(self, part: bytes, data: bytes, value: object) -> None:
+        if self._closed or (self._reported and part.partition(b"\0")[0] in self._reported):
+            return
+        reader = _message_in_progress()
+        if (copies := self._copies.get(reader)) is None:
+            copies = self._copies[reader] = Copies(self._codec)
+        copies.read(part, data, value)
+        if reader is None:
+            self._save_later()
+
+    def _report(self, parts: list[bytes]) -> None:
+        for part in parts:
+            name, is_row, key = part.partition(b"\0")
+            if name not in self._reported:
+                self._reported = (*self._reported[-REPORTED_LIMIT:], name)
+                row = f"[{decode_name(key)!r:.100}]" if is_row else ""
+                self._on_lost_change(f"self.state[{name.decode()!r}]{row}")
+
+    def _in_order(self, name: bytes) -> list[bytes]:
+        """The encoded keys of a table. They are sorted at the first use, and then kept in order."""
+        if name not in self._tables:
+            return []
+        if name not in self._orders:
+            self._orders[name] = sorted(self._tables[name], key=_position)
+        return self._orders[name]
 
     def _set(self, part: bytes, data: bytes | None) -> bool:
         """Change a part in memory. Returns False if it had that value."""
@@ -251,19 +366,31 @@ class StoredState:
             place[at] = data
         if is_row and not place:
             del self._tables[name]
+            self._orders.pop(name, None)
+        elif is_row and (order := self._orders.get(name)) is not None:
+            if before is None and data is not None:
+                insort(order, key, key=_position)
+            elif before is not None and data is None:
+                del order[bisect_left(order, _position(key), key=_position)]
         return before != data
 
-    def _change(self, part: bytes, data: bytes | None) -> None:
+    def _change(self, part: bytes, data: bytes | None, value: object = None) -> None:
         if self._closed:
             raise RuntimeError("the state cannot be changed any more, because it was handed over")
+        message = _message_in_progress()
+        if (copies := self._copies.get(message)) is not None:
+            copies.assigned(part, value)
         if self._set(part, data):
             self._unsaved[part] = data
-            if (message := CURRENT_MESSAGE.get()) is not None and not message.over:
+            if message is not None:
                 self._changing.add(message)
             if data is not None and self._first:
                 self._change(*self._first.popitem())
-            if self._timer is None:
-                self._timer = self._clock.call_later(SAVE_S, self._save_unasked)
+            self._save_later()
+
+    def _save_later(self) -> None:
+        if self._timer is None:
+            self._timer = self._clock.call_later(SAVE_S, self._save_unasked)
 
     def _save_unasked(self) -> None:
         self._timer = None
@@ -278,6 +405,8 @@ class StoredState:
             self._timer = None
         if not self._alive():  # the next process of an entity may have loaded the state
             self._abandon()
+        elif (copies := self._copies.get(None)) is not None:
+            self._report(copies.lost(over=False))
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
         self._replaced.clear()
@@ -297,6 +426,11 @@ class StoredState:
             self._saved_at = self._clock.monotonic()
 
         self._saving = self._owned.run(attempt)
+
+
+def _message_in_progress() -> Message | None:
+    message = CURRENT_MESSAGE.get()
+    return None if message is None or message.over else message
 
 
 def _encoded(name: object) -> bytes:
