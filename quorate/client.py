@@ -231,7 +231,7 @@ def connect(
 ) -> Connection:
     """Connect to a cluster, to call its singletons and named processes.
 
-    `cluster` names some of its nodes. Without a `cookie`, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
+    `cluster` has the names or addresses of some of its nodes. Without a `cookie`, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
     `~/.quorate.cookie`. `exports` are the types of messages and results. `preset` is that of the cluster. For
     `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
     are used, if they are set. The certificate must name `client-*@127.0.0.1`, as that of `quorate certs make client` does.

@@ -30,6 +30,7 @@ from quorate.consensus.session_keeper import Holder
 from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.transport import LEAVING, RAFT_CLOCK
 from quorate.core import (
+    Address,
     Channel,
     ConfigError,
     Links,
@@ -59,6 +60,7 @@ class StoreSetup:
     """How a node takes part in its store.
 
     It finds its cluster through `contacts`. It `keeps_log` if it has a replica, and `joins` if it looks for a store that others have.
+    A member may also know nodes of its cluster by their `addresses` alone.
     """
 
     engine: Engine
@@ -66,6 +68,7 @@ class StoreSetup:
     contacts: tuple[str, ...]
     keeps_log: bool
     joins: bool
+    addresses: tuple[str, ...] = ()
 
     @property
     def shared(self) -> bool:
@@ -85,12 +88,20 @@ def store_setup(
     join_only: bool = False,
 ) -> StoreSetup:
     """What these arguments of a node mean together. Raises `ConfigError`."""
-    plan, contacts = _planned(name, voters, listed_nodes("cluster", cluster))
+    names, addresses = _names_and_addresses(name, listed_nodes("cluster", cluster))
+    plan, contacts = _planned(name, voters, names)
     engine = chosen_engine(store, voters, cluster)
     replicated = engine in REPLICATED
     keeps_log = has_directory and replicated
     finds = discovers and replicated
-    joins = bool(set(contacts) - {name}) or isinstance(engine, EtcdAddress) or (finds and not keeps_log)
+    if addresses and keeps_log:
+        raise ConfigError(
+            f"{name} has a data directory, so it needs the whole names of the nodes that keep the log with it: in `cluster`, "
+            f"write app@{addresses[0]} instead of {addresses[0]}"
+        )
+    joins = (
+        bool({*contacts, *addresses} - {name}) or isinstance(engine, EtcdAddress) or (finds and not keeps_log)
+    )
     if role not in (None, "voter", "member"):
         raise ConfigError(
             f"role must be voter or member, not {role!r}. What a node is for belongs in `roles`"
@@ -123,7 +134,7 @@ def store_setup(
             f"{name} finds other nodes by discovery, and keeps the log: use cluster= or voters= to name the nodes that found "
             "the cluster (on the command line: --cluster or --voters)"
         )
-    return StoreSetup(engine, replace(plan, join_only=join_only), contacts, keeps_log, joins)
+    return StoreSetup(engine, replace(plan, join_only=join_only), contacts, keeps_log, joins, addresses)
 
 
 def chosen_engine(store: str, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
@@ -208,6 +219,13 @@ def listed_nodes(what: str, nodes: Sequence[str]) -> tuple[str, ...]:
         names = [name.strip() for name in nodes.split(",") if name.strip()]
         raise ConfigError(f"{what} must be a list of node names, not one string: use {what}={names}")
     return tuple(nodes)
+
+
+def _names_and_addresses(own: str, nodes: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Separate `app@host:port` from `host:port`. The node's own address stands for its name. Raises `ConfigError`."""
+    nodes = [own if node == own.partition("@")[2] else node for node in nodes]
+    addresses = (str(Address.parse(node)) for node in nodes if "@" not in node)
+    return tuple(node for node in nodes if "@" in node), tuple(dict.fromkeys(addresses))
 
 
 def _planned(

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from quorate.consensus import Event, KeyValue, Store, Watch
 from quorate.core import Codec, ConfigError, DecodeError, NodeName
-from quorate.core.values.address import is_loopback
+from quorate.core.values.address import is_loopback, parse_seed
 from quorate.registry import MEMBERS, Labels, decode_member
 from quorate.registry.records.members import member_key
 
@@ -86,7 +86,7 @@ class Members:
 
 def warn_of_loopback(name: str, contacts: Sequence[str]) -> None:
     """Warn if a node that runs singletons has a loopback name, although the rest of the cluster is on other machines."""
-    others = [NodeName.parse(contact).host for contact in contacts if contact != name]
+    others = [parse_seed(contact)[0].host for contact in contacts if contact != name]
     if others and is_loopback(NodeName.parse(name, own=True).host) and not any(map(is_loopback, others)):
         log.warning(
             "%s: nodes on other machines cannot reach the singletons that run here, because this node's name has a loopback "

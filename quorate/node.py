@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
 from quorate.consensus import (
-    MESSAGE_LIMIT_BYTES,
     SNAPSHOT_AFTER_BYTES,
     DataDir,
     LogCorrupt,
@@ -57,12 +56,11 @@ from quorate.core import (
     Timer,
     timeout,
 )
-from quorate.core.authentication.cookie import Cookie, keys_of, report_exposure
-from quorate.core.authentication.tls import TLSArgument, checked_tls
+from quorate.core.authentication.cookie import Cookie, report_exposure
+from quorate.core.authentication.tls import TLSArgument
 from quorate.core.runtime.collector import COLLECTOR, COLLECTOR_S
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
-from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import (
     DrainReport,
     Groups,
@@ -80,27 +78,24 @@ from quorate.registry.states.sqlite import Database
 from quorate.registry.states.voters import VoterStates
 
 from .cluster_store import (
-    REPLICATED,
     AnyStore,
     Role,
-    features_of,
-    listed_nodes,
     open_store,
     replicas_of,
-    store_setup,
     warn_of_peer,
 )
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
 from .monitoring.vitals import Vitals, vitals_of
+from .node_config import NodeConfig
 from .operations import inspection
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, until_available, what_is_missing
-from .presets import Preset, times_of
+from .presets import Preset
 from .rejoining import SecondCluster, heal
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
-from .watchdog.keeper import WatchdogKeeper, require_watchable
+from .watchdog.keeper import WatchdogKeeper
 
 log = logging.getLogger("quorate.node")
 
@@ -115,12 +110,14 @@ class Node(ProcessNode):
     * `name`: `app@host:port`, the node's name in the cluster and the address where it listens. Without a port, a node that
       has no data directory listens on any free one, and `Node.name` has it when the node is open.
     * `cookie`: the secret that all nodes of the cluster share; under 16 characters, it is logged as guessable.
-      A list of two while it is rotated.
+      A list of two while it is rotated. Without it, the node reads the cookie as the `quorate` command does: from
+      `cookie_file`, else from `QUORATE_COOKIE`, else from `~/.quorate.cookie`, which is created on first use.
     * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
       with a data directory, and replaces one that is drained or lost for good.
     * `cluster`: nodes of the cluster to join, one or more. Those that are named here found it if it does not exist yet.
+      For a node without a data directory, their addresses (`host:port`) are enough.
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
     * `join_only`: never found a cluster. With an empty data directory, the node waits for its cluster, however long that is out of
       reach. Set it on all nodes after the cluster's first start.
@@ -168,7 +165,7 @@ class Node(ProcessNode):
         self,
         name: str,
         *,
-        cookie: Cookie,
+        cookie: Cookie | None = None,
         tls: TLSArgument = None,
         voters: Sequence[str] | int = (),
         cluster: Sequence[str] = (),
@@ -196,76 +193,52 @@ class Node(ProcessNode):
         tune_gc: bool = True,
         runtime: Runtime | None = None,
         join_only: bool = False,
+        cookie_file: str | Path | None = None,
     ) -> None:
-        self._cookie = keys_of(cookie)
-        self._tls = checked_tls(tls)
-        if not isinstance(data_dir, str | Path | None):
-            raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
-        if isinstance(exports, type):
-            raise ConfigError(f"exports must be a list of classes: use exports=[{exports.__name__}]")
-        if not 0 <= weight <= WEIGHT_LIMIT:
-            raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
-        if snapshot_after_bytes < 1:
-            raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {snapshot_after_bytes}")
-        self._snapshot_after_bytes = snapshot_after_bytes
-        self._has_directory = data_dir is not None or (runtime is not None and runtime.disk is not None)
-        self._setup = store_setup(
+        self._settings = settings = NodeConfig.checked(
             name,
-            store=store,
-            role=role,
+            cookie=cookie,
+            cookie_file=cookie_file,
+            tls=tls,
             voters=voters,
             cluster=cluster,
-            has_directory=self._has_directory,
-            discovers=discovery is not None,
+            data_dir=data_dir,
+            role=role,
+            store=store,
+            states=states,
+            seeds=seeds,
+            discovery=discovery,
+            exports=exports,
+            weight=weight,
+            labels=checked_labels(roles, zone, version, tags or {}),
+            topology=topology,
+            listen_host=listen_host,
+            preset=preset,
+            timing=timing,
+            links=links,
+            watchdog=watchdog,
+            snapshot_after_bytes=snapshot_after_bytes,
+            runtime=runtime,
             join_only=join_only,
         )
-        self._counts_voters = isinstance(voters, int)
-        try:
-            times = times_of(Preset(preset))
-        except ValueError:
-            raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
-        if watchdog:
-            require_watchable(self._setup, runtime, self._tls)
-        self._watched = watchdog
+        setup = settings.setup
         self._watchdog: WatchdogKeeper | None = None
         self._own_disk: RealDisk | None = None
         self._tune_gc = tune_gc and runtime is None
-        self._in_clear = self._tls is None and runtime is None  # a simulated network has no eavesdroppers
         self._gc_tuned = False
         self._garbage_timer: Timer | None = None
         if runtime is None:
             runtime = real_runtime(data_dir)
             self._own_disk = runtime.disk if isinstance(runtime.disk, RealDisk) else None
         super().__init__(name, runtime=runtime, creation=1, config=processes)
-        if self._tls is not None:
-            self._tls.use_for(name)
-        self._seeds = listed_nodes("seeds", seeds)
-        self._discovery = discovery
-        self._timing = timing or times.timing
-        self._link_config = links or times.links
-        self._features = features_of(self._setup, self._timing)
-        if listen_host is not None:
-            self._link_config = replace(self._link_config, listen_host=listen_host)
-        if self._setup.shared and self._link_config.control_frame_limit_bytes < MESSAGE_LIMIT_BYTES:
-            raise ConfigError(
-                f"control_frame_limit_bytes is {self._link_config.control_frame_limit_bytes}, but the nodes exchange "
-                f"messages of up to {MESSAGE_LIMIT_BYTES} bytes: set it to {MESSAGE_LIMIT_BYTES} or more"
-            )
-        if not isinstance(states, str | StateStore | None):
-            raise ConfigError(f"states must be an address or a StateStore, not a {type(states).__name__}")
-        self._on_voters = states == "voters"
-        if self._on_voters and not (self._setup.engine in REPLICATED and self._setup.shared):
-            raise ConfigError(
-                'states="voters" needs the store raft or pysyncobj, and a data directory or a cluster to join'
-            )
-        self._states = None if self._on_voters else state_store(states) if isinstance(states, str) else states
+        if settings.tls is not None:
+            settings.tls.use_for(name)
+        self._states = (
+            None if settings.on_voters else state_store(states) if isinstance(states, str) else states
+        )
         self._closes_states = isinstance(states, str)
-        policy = Topology.of(topology)
-        self._hidden = not policy.listed
-        self._weight = 0.0 if self._hidden else weight
-        self._labels = checked_labels(roles, zone, version, tags or {})
-        here = NodeInfo(self.name, frozenset(roles), zone, dict(self._labels.tags), self._setup.keeps_log)
-        self._topology = TopologyKeeper(policy, here, self._setup.contacts)
+        here = NodeInfo(self.name, frozenset(roles), zone, dict(settings.labels.tags), setup.keeps_log)
+        self._topology = TopologyKeeper(settings.topology, here, setup.contacts)
         self._to_start = tuple(applications)
         for thing in exports:
             self.export(thing)
@@ -318,7 +291,7 @@ class Node(ProcessNode):
 
     def admin_client(self, address: str) -> AdminClient:
         """A client with this node's credentials, which asks the node at `address` as the command line does."""
-        return AdminClient(self.runtime, address, self._cookie, tls=self._tls)
+        return AdminClient(self.runtime, address, self._settings.cookie, tls=self._settings.tls)
 
     def hybrid_time(self) -> int:
         """A timestamp that is higher than all earlier ones of this node, and of nodes whose messages it has received since.
@@ -395,14 +368,14 @@ class Node(ProcessNode):
 
     def _why_never_ready(self) -> Exception | None:
         problems = {} if self._layer is None else self._layer.problems()
-        others = [name for name in self._setup.contacts if name != self.name]
+        others = [name for name in self._settings.contacts if name != self.name]
         return self._failed or credentials_refused(others, problems)
 
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
         singletons = self._singletons if self._started else None
         return health_of(
-            self._failed, self._store, singletons, self._states, self._timing, self._why_not_ready
+            self._failed, self._store, singletons, self._states, self._settings.timing, self._why_not_ready
         )
 
     def vitals(self) -> Vitals:
@@ -430,7 +403,7 @@ class Node(ProcessNode):
     def _why_not_ready(self, *, briefly: bool = False) -> str:
         links = None if briefly else self._layer
         problems = {} if links is None else links.problems()
-        why = what_is_missing(self.name, self.store, self.nodes(), self._setup.contacts, problems)
+        why = what_is_missing(self.name, self.store, self.nodes(), self._settings.contacts, problems)
         unfound = "" if links is None else links.discovery_problem
         return f"discovery failed: {unfound}; {why}" if unfound else why
 
@@ -451,7 +424,9 @@ class Node(ProcessNode):
         await store.transfer_leadership()
         until = clock.monotonic() + deadline_s
         # A node that was started alone has to be able to start alone again.
-        if isinstance(store, RaftStore) and (self._counts_voters or store.status().voters != (self.name,)):
+        if isinstance(store, RaftStore) and (
+            self._settings.counts_voters or store.status().voters != (self.name,)
+        ):
             store.leave()
         report = await self.singletons.drain(deadline_s)
         if isinstance(store, RaftStore):
@@ -492,11 +467,11 @@ class Node(ProcessNode):
         return self._second_cluster is not None and self._second_cluster.yielded
 
     async def _open(self) -> None:
-        runtime = self.runtime
+        runtime, settings = self.runtime, self._settings
         self.creation = max(
             1, int(runtime.clock.wall() * 1000)
         )  # higher than in earlier runs, if the clock is right
-        if self._has_directory and runtime.disk is not None:
+        if settings.has_directory and runtime.disk is not None:
             self._data_dir = await open_data_dir(
                 runtime.disk,
                 self.name,
@@ -509,15 +484,15 @@ class Node(ProcessNode):
             runtime,
             name=self.name,
             creation=self.creation,
-            cookie=self._cookie,
-            tls=self._tls,
+            cookie=settings.cookie,
+            tls=settings.tls,
             listener=self,
-            seeds=self._seeds,
+            seeds=settings.seeds,
             # Nodes that share an etcd find each other there.
-            discovery=None if isinstance(self._setup.engine, EtcdAddress) else self._discovery,
-            config=self._link_config,
-            features=self._features,
-            on_demand=self._hidden or (not self._setup.keeps_log and self._setup.joins),
+            discovery=None if isinstance(settings.setup.engine, EtcdAddress) else settings.discovery,
+            config=settings.links,
+            features=settings.features,
+            on_demand=settings.hidden or (not settings.setup.keeps_log and settings.setup.joins),
             policy=self._topology,
         )
         if self._data_dir is not None:
@@ -526,10 +501,10 @@ class Node(ProcessNode):
         await super().open()
         self._topology.here = replace(self._topology.here, name=self.name)  # with the port
         report_exposure(
-            self._cookie, self.name, self._link_config.listen_host or NodeName.parse(self.name).host
+            settings.cookie, self.name, settings.links.listen_host or NodeName.parse(self.name).host
         )
-        if self._in_clear:
-            warn_of_clear_text(self.name, self._link_config.listen_host)
+        if settings.in_clear:
+            warn_of_clear_text(self.name, settings.links.listen_host)
         self._store = await self._open_store(self._layer)
         replicas = self._store.replicas if isinstance(self._store, MemberStore) else tuple
         self._topology.start(self._layer, Members(self._store, self.kernel.codec), replicas)
@@ -537,32 +512,34 @@ class Node(ProcessNode):
         if isinstance(self._store, StoreClient):
             self._second_cluster = SecondCluster(self.name, self._store, self._data_dir)
             self._layer.on_other_cluster = self._second_cluster.met
-        if self._watched and isinstance(self._store, StoreClient):
-            self._watchdog = WatchdogKeeper(self.name, self._store, self._cookie, self._tls, runtime.clock)
-        if self._weight:
-            warn_of_loopback(self.name, self._setup.contacts)
+        if settings.watchdog and isinstance(self._store, StoreClient):
+            self._watchdog = WatchdogKeeper(
+                self.name, self._store, settings.cookie, settings.tls, runtime.clock
+            )
+        if settings.weight:
+            warn_of_loopback(self.name, settings.contacts)
         # The links log their problems themselves.
         why = partial(self._why_not_ready, briefly=True)
         self._outage = Outage(self.name, runtime.clock, self._store.session, why)
-        listed = self.listed and not self._hidden
-        self._registry = Registry(self, self._store, listed=listed, contacts=self._setup.contacts)
-        if self._on_voters:
+        listed = self.listed and not settings.hidden
+        self._registry = Registry(self, self._store, listed=listed, contacts=settings.setup.contacts)
+        if settings.on_voters:
             database = self._database_on(self._data_dir.disk) if self._data_dir is not None else None
             self._states = VoterStates(replicas_of(self, self._store), database)
         self._singletons = Singletons(
             self,
             self._store,
             disk=runtime.disk if self._data_dir is not None else None,
-            weight=self._weight,
-            labels=self._labels,
+            weight=settings.weight,
+            labels=settings.labels,
             listed=listed,
             states=self._states,
             draining=bool(self._to_start),  # singletons may need the applications
         )
         self._operations.open(self._layer)
         await self._singletons.start()
-        if self._setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
-            for contact in self._setup.contacts:
+        if settings.setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
+            for contact in settings.setup.contacts:
                 if contact != self.name:
                     self._layer.connect(contact)
         for application in self._to_start:
@@ -572,19 +549,23 @@ class Node(ProcessNode):
         self._started = True
 
     async def _open_store(self, links: Links) -> AnyStore:
-        setup, timing = self._setup, self._timing
+        setup, timing = self._settings.setup, self._settings.timing
         try:
-            return await open_store(self, links, self._data_dir, setup, timing, self._snapshot_after_bytes)
+            return await open_store(
+                self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
+            )
         except LogCorrupt as damage:
             self._data_dir = await heal(damage, self, links, self._part(self._data_dir), setup, timing)
-        return await open_store(self, links, self._data_dir, setup, timing, self._snapshot_after_bytes)
+        return await open_store(
+            self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
+        )
 
     def _database_on(self, disk: Disk) -> Database:
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
         return replica.open_file(disk.describe(replica.FILE))
 
     def link_up(self, peer: Peer, lane: SignalLane) -> None:
-        warn_of_peer(self.name, self._features, peer, self._setup)
+        warn_of_peer(self.name, self._settings.features, peer, self._settings.setup)
         super().link_up(peer, lane)
 
     def application_failed(self, error: ApplicationFailed) -> None:

@@ -37,7 +37,8 @@ def what_is_missing(
     if store.status().engine == "etcd":
         last = "" if why is None else f" ({why})"
         return f"etcd at {', '.join(store.status().voters)} has not given this node a session{last}"
-    voters = store.status().voters or contacts
+    by_address = {name.rpartition("@")[2]: name for name in linked}
+    voters = store.status().voters or [by_address.get(one, one) for one in contacts]
     if why is not None and (not voters or (not store.status().voters and {*voters} == {node})):
         return why
     missing = [name for name in voters if name != node and name not in linked]
@@ -60,7 +61,7 @@ def what_is_missing(
         )
     if not missing:
         return f"{why}; all voters are linked{_advice(store) if told else ''}"
-    reasons = [str(problems[at]) for name in missing if (at := name.partition("@")[2]) in problems]
+    reasons = [str(problems[at]) for name in missing if (at := name.rpartition("@")[2]) in problems]
     return f"{why}; there is no link to {', '.join(missing)}" + f" ({'; '.join(reasons)})" * bool(reasons)
 
 
@@ -73,7 +74,7 @@ def _advice(store: Store) -> str:
 
 def credentials_refused(contacts: Sequence[str], problems: Mapping[str, LinkError]) -> LinkError | None:
     """Return the error if all nodes through which a node finds its cluster have another cookie, or TLS fails. Waiting does not help."""
-    found = [problems.get(name.partition("@")[2]) for name in contacts]
+    found = [problems.get(name.rpartition("@")[2]) for name in contacts]
     refused = [problem for problem in found if isinstance(problem, CookieMismatch | TLSMismatch)]
     return refused[0] if refused and len(refused) == len(found) else None
 

@@ -154,7 +154,10 @@ def test_voters_that_make_no_sense_are_refused(voters: list[str] | int, message:
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        ({"cookie": None}, "cookie must be a str or bytes"),
+        ({"cookie": 5}, "cookie must be a str or bytes"),
+        ({"cookie_file": "cookie"}, "either cookie or cookie_file"),
+        ({"cluster": ["127.0.0.1:2"], "data_dir": "unused"}, "write app@127.0.0.1:2"),
+        ({"cluster": ["db"]}, "has no port"),
         ({"data_dir": 5}, "data_dir must be a path, not 5"),
         ({"exports": quorate.Singleton}, r"use exports=\[Singleton\]"),
     ],
@@ -362,5 +365,61 @@ def test_a_command_line_client_can_pin_and_unpin_a_singleton_and_drain_a_node_of
                 shown = one.status(limit=1)
                 assert [each["name"] for each in shown["singletons"]] == ["another"]
                 assert shown["more_singletons"] == 1
+
+    run(main())
+
+
+@pytest.mark.parametrize("source", ["variable", "file", "home"])
+def test_a_node_without_a_cookie_reads_it_as_the_command_does(source, tmp_path, monkeypatch):
+    file = tmp_path / (".quorate.cookie" if source == "home" else "secret")
+    file.write_text("a cookie for tests\n")
+    file.chmod(0o600)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv(
+        "QUORATE_COOKIE", "a cookie for tests" if source == "variable" else "that of another cluster"
+    )
+    if source == "home":
+        monkeypatch.delenv("QUORATE_COOKIE")
+
+    async def main():
+        async with (
+            quorate.Node("a@127.0.0.1", cookie_file=file if source == "file" else None) as one,
+            AdminClient(real_runtime(None), one.name, "a cookie for tests") as client,
+        ):
+            assert client.node == one.name
+
+    run(main())
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_member_and_a_client_find_their_cluster_by_an_address(host, tmp_path):
+    async def main():
+        (a,) = await names("a")
+        at = [f"{host}:{a.rpartition(':')[2]}"]
+        async with node(a, [], tmp_path) as voter:
+            await voter.ready()
+            claim = await voter.registry.register("first", await voter.start(Counter))
+            async with (
+                quorate.Node(
+                    "b@127.0.0.1", cookie="a cookie for tests", cluster=at, preset="local"
+                ) as member,
+                quorate.connect(at, cookie="a cookie for tests", preset="local") as client,
+            ):
+                await member.ready()
+                for each in (member, client):
+                    assert (await each.registry.whereis("first")).pid == claim.pid
+            with pytest.raises(quorate.CookieMismatch):
+                async with quorate.connect(at, cookie="that of another cluster", preset="local"):
+                    pass
+
+    run(main())
+
+
+def test_a_member_names_the_address_that_it_cannot_reach():
+    async def main():
+        at = (await names("a"))[0].partition("@")[2]
+        async with quorate.Node("b@127.0.0.1", cookie="a cookie for tests", cluster=[at]) as member:
+            with pytest.raises(quorate.NoQuorum, match=f"no link to {at}"):
+                await member.ready(timeout_s=0.1)
 
     run(main())
