@@ -49,6 +49,8 @@ from typing import ClassVar, Literal, Self
 ERRORS_PAGE = "docs/errors.md"
 """Where the errors are explained. Each class in an `errors.py` has an anchor there."""
 
+ErrorOutcome = Literal["no", "unknown", "yes"]
+
 
 class QuorateError(Exception):
     """Root of every error that this library raises on purpose.
@@ -62,7 +64,7 @@ class QuorateError(Exception):
     An error that a method passes to its caller (`raises`, `CallerError`) keeps the outcome of the method's own operation.
     """
 
-    outcome: Literal["no", "unknown", "yes"] = "unknown"
+    outcome: ErrorOutcome = "unknown"
     """Whether the operation has happened. An error may have another outcome than its class."""
 
     outage: ClassVar[bool] = False
@@ -77,7 +79,7 @@ class QuorateError(Exception):
         link = link_to(type(self))
         return [f"See {link}"] if link else []
 
-    def with_outcome(self, outcome: Literal["no", "unknown", "yes"]) -> Self:
+    def with_outcome(self, outcome: ErrorOutcome) -> Self:
         """Set the outcome of this one error, and return the error."""
         self.outcome = outcome
         return self
@@ -94,7 +96,7 @@ def link_to(kind: type) -> str | None:
 class ConfigError(QuorateError):
     """An argument, a file or a setting is wrong: correct it and start again."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class CookieError(ConfigError):
@@ -108,7 +110,7 @@ class DataDirError(ConfigError):
 class EncodeError(QuorateError):
     """A value cannot be sent or stored. `path` names the offending part, as in `args[1].socket`."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
     def __init__(self, message: str, path: str = "") -> None:
         super().__init__(message)
@@ -118,7 +120,7 @@ class EncodeError(QuorateError):
 class TooLarge(QuorateError):
     """A value or frame of `size_bytes` is over `limit_bytes`: make it smaller."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
     def __init__(self, message: str, *, size_bytes: int = 0, limit_bytes: int = 0) -> None:
         super().__init__(message)
@@ -129,20 +131,20 @@ class TooLarge(QuorateError):
 class Busy(QuorateError):
     """The send queue or the mailbox of the receiver is full. The message was not sent: wait and send again."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class DecodeError(QuorateError):
     """Bytes from a peer or a file are invalid."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class StoreError(QuorateError):
     """Base class: the coordination store did not carry out an operation."""
 
     __module__ = "quorate.consensus.errors"  # a part of the name by which other nodes know the class
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class OutcomeUnknown(StoreError):
@@ -153,7 +155,7 @@ class OutcomeUnknown(StoreError):
     """
 
     __module__ = "quorate.consensus.errors"  # as above
-    outcome = "unknown"
+    outcome: ErrorOutcome = "unknown"
     outage = True
 
 
@@ -176,7 +178,7 @@ class _CaughtByOutcome(type):
 class CallError(QuorateError):
     """A call gave no result."""
 
-    outcome = "unknown"
+    outcome: ErrorOutcome = "unknown"
     outage = False  # in the subclasses that are an `OutcomeUnknown` too
 
 
@@ -187,7 +189,7 @@ class CallTimeout(CallError, metaclass=_CaughtByOutcome):
 class NoProcess(CallError):
     """There is no such process. Nothing happened."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class NodeDown(CallError, metaclass=_CaughtByOutcome):
@@ -205,7 +207,7 @@ class CalleeExited(CallError, metaclass=_CaughtByOutcome):
 class CallCycle(CallError):
     """The call would have waited for itself. Nothing happened. `path` holds the processes of the cycle."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
     def __init__(self, message: str, path: tuple[object, ...] = ()) -> None:
         super().__init__(message)
@@ -215,7 +217,7 @@ class CallCycle(CallError):
 class NotCallable(CallError):
     """The process has no such public method. Nothing happened."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class MailboxFull(Busy, CallError):
@@ -233,7 +235,7 @@ class RemoteError(CallError):
     be about a write in doubt, or about the delivery of the call itself.
     """
 
-    outcome = "yes"
+    outcome: ErrorOutcome = "yes"
 
     def __init__(self, type_name: str, text: str, traceback_text: str = "") -> None:
         super().__init__(f"{type_name}: {text}" if text else type_name)
@@ -247,25 +249,25 @@ class RemoteError(CallError):
 class ResultLost(CallError):
     """The call was carried out, but its result is too large, or of a type that one of the two nodes does not export."""
 
-    outcome = "yes"
+    outcome: ErrorOutcome = "yes"
 
 
 class HandlerExists(CallError):
     """The event manager already has a handler with that id. Nothing happened."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class NoHandler(CallError):
     """The event manager has no such handler. Nothing happened."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class SupervisorError(CallError):
     """A supervisor did not carry out a request."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class ChildStartFailed(SupervisorError):
@@ -307,7 +309,7 @@ class TooManyChildren(SupervisorError):
 class ApplicationFailed(QuorateError):
     """An application could not be started, or has exited without being stopped. `reason` says why."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
     def __init__(self, message: str, application: str = "", reason: object = None) -> None:
         super().__init__(message)
@@ -318,7 +320,7 @@ class ApplicationFailed(QuorateError):
 class LocalNameTaken(QuorateError):
     """Another process of this node has that name; `owner` is its pid."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
     def __init__(self, message: str, owner: object = None) -> None:
         super().__init__(message)
@@ -328,14 +330,14 @@ class LocalNameTaken(QuorateError):
 class LinkError(QuorateError):
     """A connection to a peer could not be made. If it was `refused`, nothing listens at that address."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
     refused = False
 
 
 class NotConnected(NodeDown, LinkError):
     """There is no link to the node, because it cannot be reached or a topology forbids it. Nothing was sent."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class LinkForbidden(LinkError):

@@ -29,12 +29,13 @@ from quorate.core import (
     Pid,
     QuorateError,
 )
+from quorate.core.errors import ErrorOutcome
 
 
 class RegistryError(QuorateError):
     """Base class of the errors that the registry raises."""
 
-    outcome = "no"
+    outcome: ErrorOutcome = "no"
 
 
 class NameTaken(RegistryError):
