@@ -1,22 +1,5 @@
 """A simulated disk, in memory. A crash loses what it may lose on a real disk. It implements the `Disk` port.
 
-    disk = SimDisk("a")
-    ...                                  # the code under test uses it
-    disk = disk.crash(entropy)           # power loss: the next boot of the node gets what is left
-    disk = disk.kill()                   # only the process exits: the kernel still has every byte
-
-Synced data survives a loss of power. `crash` decides at random, with its entropy, how much of the rest survives:
-
-* *Bytes.* Appends and truncations since the last `sync` of a file survive up to a random one, which is torn at a random
-  byte. With `out_of_order`, each of them survives whole, torn, as zeros or not at all; holes read as zeros.
-* *Names.* Creations, renames and removals in a directory survive up to a random one since its last `sync_dir`. With
-  `out_of_order`, any of them may survive. A file without a name is lost, even if its bytes were synced.
-
-Faults: `set_capacity` (a full disk writes what fits, then raises `ENOSPC`), `fail` (an operation raises an error on
-chosen paths), `freeze` (syncs wait until `thaw`, on a disk with a clock for at most `SYNC_LIMIT_S`) and `flip` (bits
-are corrupted). A failed sync drops the dirty bytes, as Linux does: they can still be read, but they are not on the
-disk, and later syncs do not report it.
-
 The medium owns the bytes and names; a `SimDisk` is one boot's view of it. After `crash` or `kill`, every call on the
 old view raises an error, so a dead process cannot change what its successor reads. All randomness comes from the given
 entropy: the same random numbers leave the same disk.
@@ -254,7 +237,25 @@ class SimLock:
 
 
 class SimDisk:
-    """One boot's view of a simulated disk. See the module docstring."""
+    """One boot's view of a simulated disk.
+
+        disk = SimDisk("a")
+        ...                                  # the code under test uses it
+        disk = disk.crash(entropy)           # power loss: the next boot of the node gets what is left
+        disk = disk.kill()                   # only the process exits: the kernel still has every byte
+
+    Synced data survives a loss of power. `crash` decides at random, with its entropy, how much of the rest survives:
+
+    * *Bytes.* Appends and truncations since the last `sync` of a file survive up to a random one, which is torn at a random
+      byte. With `out_of_order`, each of them survives whole, torn, as zeros or not at all; holes read as zeros.
+    * *Names.* Creations, renames and removals in a directory survive up to a random one since its last `sync_dir`. With
+      `out_of_order`, any of them may survive. A file without a name is lost, even if its bytes were synced.
+
+    Faults: `set_capacity` (a full disk writes what fits, then raises `ENOSPC`), `fail` (an operation raises an error on
+    chosen paths), `freeze` (syncs wait until `thaw`, on a disk with a clock for at most `SYNC_LIMIT_S`) and `flip` (bits
+    are corrupted). A failed sync drops the dirty bytes, as Linux does: they can still be read, but they are not on the
+    disk, and later syncs do not report it.
+    """
 
     def __init__(
         self, name: str = "disk", *, capacity_bytes: int | None = None, clock: Clock | None = None

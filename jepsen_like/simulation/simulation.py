@@ -1,18 +1,4 @@
-"""A whole cluster in one process, on simulated time, from one seed.
-
-    async def main() -> None:
-        async with Simulation(seed=7, nodes=5, exports=[Counter]) as sim:
-            counter = await sim.node("n1").singleton(COUNTER)
-            sim.isolate("n1")
-            await sim.run_for(30)
-            sim.heal()
-
-    simulate(main)
-
-The nodes run the library's real code. Only the network, disk, clock and randomness behind their `Runtime` are
-simulated. Times are seconds of global simulated time, which starts at 0. The simulation decides which processes run.
-The same seed and the same program do the same things in the same order; compare `trace_hash()` to verify it.
-"""
+"""A whole cluster in one process, on simulated time, from one seed."""
 
 import asyncio
 import gc
@@ -83,7 +69,20 @@ def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | Non
 
 
 class Simulation:
-    """A simulated cluster, for use with `async with`. See the module docstring.
+    """A simulated cluster, for use with `async with`.
+
+        async def main() -> None:
+            async with Simulation(seed=7, nodes=5, exports=[Counter]) as sim:
+                counter = await sim.node("n1").singleton(COUNTER)
+                sim.isolate("n1")
+                await sim.run_for(30)
+                sim.heal()
+
+        simulate(main)
+
+    The nodes run the library's real code. Only the network, disk, clock and randomness behind their `Runtime` are
+    simulated. Times are seconds of global simulated time, which starts at 0. The simulation decides which processes run.
+    The same seed and the same program do the same things in the same order; compare `trace_hash()` to verify it.
 
     `nodes` is the number of nodes, or their names (by default "n1", "n2", ...). Hosts have the names of their nodes. The
     last `members` of them keep no log (they have no data directory). The last `spares` of the others have no vote at the

@@ -1,34 +1,4 @@
-"""The base class of singletons: servers that the cluster keeps running on one node at a time.
-
-    @dataclass(frozen=True, slots=True)
-    class Books:
-        balance: int
-
-    class Ledger(Singleton[Books]):
-        balance = 0
-
-        def take_over(self, state: Books | None) -> None:
-            self.balance = state.balance if state else 0
-
-        def hand_over(self) -> Books:
-            return Books(self.balance)
-
-        async def post(self, amount: int) -> int:
-            self.balance += amount
-            await self.checkpoint(Books(self.balance))
-            return self.balance
-
-The host (`host.py`) decides when a singleton runs; the singleton owns its state. It acts only while its
-node's session is certainly alive: if a node was paused past its lease, no further line of a handler runs
-there. All tasks and processes that the singleton starts on its node belong to it. They stop when it has to,
-and have ended before `hand_over` is called.
-
-`hand_over` and `terminate` of a subclass must have no external effects, because the next owner may be acting
-already when they run. Effects elsewhere should carry `fence`, so that the receiver can refuse a lower one.
-
-When not to use it: for state that several nodes may serve concurrently, or that must outlive the cluster
-without checkpoints.
-"""
+"""The base class of singletons: servers that the cluster keeps running on one node at a time."""
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
@@ -151,6 +121,35 @@ class Singleton(GenServer, Generic[State]):
 
     Messages and timers that a singleton sends to its own pid do not move with it; what is sent to its ref
     does. `Ref.of(self)` is that ref, from `take_over` on.
+
+        @dataclass(frozen=True, slots=True)
+        class Books:
+            balance: int
+
+        class Ledger(Singleton[Books]):
+            balance = 0
+
+            def take_over(self, state: Books | None) -> None:
+                self.balance = state.balance if state else 0
+
+            def hand_over(self) -> Books:
+                return Books(self.balance)
+
+            async def post(self, amount: int) -> int:
+                self.balance += amount
+                await self.checkpoint(Books(self.balance))
+                return self.balance
+
+    The cluster decides when a singleton runs; the singleton owns its state. It acts only while its
+    node's session is certainly alive: if a node was paused past its lease, no further line of a handler runs
+    there. All tasks and processes that the singleton starts on its node belong to it. They stop when it has to,
+    and have ended before `hand_over` is called.
+
+    `hand_over` and `terminate` of a subclass must have no external effects, because the next owner may be acting
+    already when they run. Effects elsewhere should carry `fence`, so that the receiver can refuse a lower one.
+
+    When not to use it: for state that several nodes may serve concurrently, or that must outlive the cluster
+    without checkpoints.
     """
 
     partitioned: ClassVar[bool] = False

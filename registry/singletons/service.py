@@ -1,12 +1,5 @@
 """The singletons of the cluster, as one node sees and runs them.
 
-    singletons = Singletons(node, store, disk=disk)
-    await singletons.start()
-    ledger = await singletons.get(Name(Ledger, "billing/ledger"))     # Ref[Ledger]: starts or finds it
-    balance = await ledger.call(Ledger.post, 10)                      # follows the owner wherever it moves
-    report = await singletons.drain(10.0)
-    await singletons.stop()
-
 This shell connects the parts: `directory` (what the store says), `controller` (which node gets what), `host`
 (what runs here), `router` (where messages go) and `member_record` (what this node offers), all inside one `transport`.
 """
@@ -81,7 +74,17 @@ MANY = 10_000  # singletons with an owner each, of which the log warns
 
 
 class Singletons:
-    """See the module. Create it on the loop of an open node."""
+    """The singletons of the cluster: it finds, starts, moves, pauses and removes them, and reports their status.
+
+    A `Node` has one, as `node.singletons`, and starts and stops it. Without a `Node`, create it on the loop of an open `ProcessNode`:
+
+        singletons = Singletons(node, store, disk=disk)
+        await singletons.start()
+        ledger = await singletons.get(Name(Ledger, "billing/ledger"))     # Ref[Ledger]: starts or finds it
+        balance = await ledger.call(Ledger.post, 10)                      # follows the owner wherever it moves
+        report = await singletons.drain(10.0)
+        await singletons.stop()
+    """
 
     def __init__(
         self,

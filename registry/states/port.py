@@ -1,9 +1,4 @@
-"""The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners.
-
-An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
-entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. One more owner,
-`b"cluster"`, has only a fence, which says which cluster uses the database.
-"""
+"""The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners."""
 
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol, runtime_checkable
@@ -40,7 +35,11 @@ class Fence(NamedTuple):
 
 @runtime_checkable
 class StateStore(Protocol):
-    """See the module. All nodes that run a `Durable` class must use the same database.
+    """A database for the states of `Durable` classes. All nodes that run such a class must use the same one.
+
+    An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
+    entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. One more owner,
+    `b"cluster"`, has only a fence, which says which cluster uses the database.
 
     A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.
