@@ -8,7 +8,7 @@ continues normally after the gate has closed. No message is lost or changes its 
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol, TypeVar, overload
@@ -73,6 +73,10 @@ class Controlled(Runnable, Protocol):
     server: Any
     scheduled: bool
 
+    def call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any: ...
+
+    async def terminate_early(self, reason: object) -> None: ...
+
     def interrupt(self) -> None: ...
 
     def at_rest(self) -> bool: ...
@@ -94,19 +98,20 @@ class ProcessControl:
     """The control of one `GenServer` process. Only `run`, `drain` and `drained` wait."""
 
     __slots__ = (
-        "_cell",
         "_ended",
         "_held",
         "_lasts_s",
         "_redirect",
         "_suspended",
-        "_system_tasks",
         "_without_room",
+        "cell",
         "cut_off",
         "dependents",
         "kept",
         "observer",
         "on_exit",
+        "queued",
+        "terminated",
         "used",
     )
 
@@ -117,19 +122,20 @@ class ProcessControl:
         self.observer: Observer | None = None
         self.on_exit: Callable[[object], object] | None = None
         """Called with the reason when the process is dead. It is for one owner, and much smaller than a monitor."""
+        self.terminated = False  # see `terminate`
         self.used = False  # the process has started to handle a message
-        self._cell = cell
+        self.cell = cell
         self._suspended = False
         self._held = False
         self._without_room = False
         self._lasts_s = always  # of the last gate
         self._redirect: Pid | RemoteName | None = None
-        self._system_tasks: deque[SystemTask] | None = None  # even an empty deque is large
+        self.queued: deque[SystemTask] | None = None  # system tasks; even an empty deque is large
         self._ended: CallError | None = None
 
     @property
     def pid(self) -> Pid:
-        return self._cell.pid
+        return self.cell.pid
 
     # -- the gate ------------------------------------------------------------------------------------------
 
@@ -146,25 +152,25 @@ class ProcessControl:
         System tasks and `terminate` are not gated. A gate must be fast and must not raise; if it does, it
         counts as closed. When a gate opens by itself, call `set_gate` or `release` to wake the process.
         """
-        cell = self._cell
+        cell = self.cell
         if cell.gate is not None:
             self._lasts_s = cell.gate.lasts_s
         cell.gate = None if gate is None else Gate(gate, cell.pid, self._lasts_s)
         self._wake()
 
     def gate_open(self) -> bool:
-        gate = self._cell.gate
+        gate = self.cell.gate
         return gate is None or gate.is_open()
 
     def replaceable(self) -> bool:
         """See `Cell.replaceable`."""
-        return self._cell.replaceable()
+        return self.cell.replaceable()
 
     def interrupt(self) -> None:
         """Cancel the handlers in progress. Close the gate first; otherwise they can catch the
         `CancelledError` and go on.
         """
-        self._cell.interrupt()
+        self.cell.interrupt()
 
     # -- the mailbox ---------------------------------------------------------------------------------------
 
@@ -176,7 +182,7 @@ class ProcessControl:
         """Start no further message until `release`. Messages that arrive wait in order."""
         self._held = True
         if self._without_room:
-            self._cell.room_found()
+            self.cell.room_found()
 
     def release(self) -> None:
         """Continue with the mailbox."""
@@ -199,7 +205,7 @@ class ProcessControl:
     @property
     def at_rest(self) -> bool:
         """Whether no message is in progress or waiting, and no reply is deferred."""
-        cell = self._cell
+        cell = self.cell
         return cell.at_rest() and not cell.mailbox and not cell.urgent and not cell.owed_answers()
 
     async def drain(self) -> None:
@@ -220,7 +226,7 @@ class ProcessControl:
                 async with timeout(clock, limit_s):
                     await asyncio.wait([done])
             if not done.done():
-                await self._cell.kernel.scheduler.caught_up()
+                await self.cell.kernel.scheduler.caught_up()
             return done.done() and done.result() is None
         finally:
             done.cancel()
@@ -228,13 +234,13 @@ class ProcessControl:
     @property
     def reentrant_calls(self) -> int:
         """The number of reentrant calls in progress."""
-        return self._cell.reentrant_calls()
+        return self.cell.reentrant_calls()
 
     def take_mailbox(self) -> list[object]:
         """Remove all messages that have not started from the mailbox, and return them in order, for
         `node.forward` or `put_back`.
         """
-        cell = self._cell
+        cell = self.cell
         messages = [*(cell.urgent or ()), *(cell.mailbox or ())]
         cell.urgent = cell.mailbox = None
         return messages
@@ -242,8 +248,8 @@ class ProcessControl:
     def put_back(self, messages: Iterable[object]) -> None:
         """Put messages back at the front of the mailbox, in order."""
         kept = deque(messages)
-        kept.extend(self._cell.mailbox or ())
-        self._cell.mailbox = kept or None
+        kept.extend(self.cell.mailbox or ())
+        self.cell.mailbox = kept or None
         self._wake()
 
     def redirect(self, to: Pid | RemoteName) -> None:
@@ -255,7 +261,7 @@ class ProcessControl:
         self._redirect = to
         self._held = True
         for message in self.take_mailbox():
-            self._cell.kernel.forward(to, message)
+            self.cell.kernel.forward(to, message)
 
     # -- system tasks --------------------------------------------------------------------------------------
 
@@ -264,7 +270,7 @@ class ProcessControl:
 
         Messages that arrive meanwhile wait. Returns or raises what the function does.
         """
-        cell = self._cell
+        cell = self.cell
         assert cell.at_rest()
         cell.scheduled = True
         try:
@@ -273,6 +279,17 @@ class ProcessControl:
             raise as_error(leaving) from leaving
         finally:
             cell.become_idle()
+
+    async def terminate(self, reason: object) -> None:
+        """Run the server's `terminate` now, if it has one, instead of when it exits. Hold the process first.
+
+        Returns when that has ended, or its time is over. A process that is `terminated` can only be stopped. Raises `CalleeExited`.
+        """
+        cell = self.cell
+        if cell.server._quorate_terminates and not self.terminated:
+            self.terminated = True
+            self.submit(lambda _: cell.terminate_early(reason)).add_done_callback(asyncio.Future.exception)
+            await self.drained(cell.kernel.clock, cell.kernel.config.exit_deadline_s)
 
     @overload
     async def run(self, function: Callable[[Any], Awaitable[T]], *, concurrent: bool = False) -> T: ...
@@ -293,10 +310,10 @@ class ProcessControl:
         """As `run`, but returns a future instead of waiting. Raises `CalleeExited` if the process has already exited."""
         if self._ended is not None:
             raise self._ended
-        errand = SystemTask(function, self._cell.kernel.loop.create_future(), concurrent=concurrent)
-        if self._system_tasks is None:
-            self._system_tasks = deque()
-        self._system_tasks.append(errand)
+        errand = SystemTask(function, self.cell.kernel.loop.create_future(), concurrent=concurrent)
+        if self.queued is None:
+            self.queued = deque()
+        self.queued.append(errand)
         self._wake()
         return errand.done
 
@@ -307,13 +324,23 @@ class ProcessControl:
         self._without_room = waits
         if not waits:
             self._wake()
-            self._cell.drop_control()
+            self.cell.drop_control()
         elif self._held:
-            self._cell.room_found()
+            self.cell.room_found()
 
     def may_handle(self) -> bool:
         """Whether the next message may start."""
         return not (self._held or self._suspended or self._without_room) and self.gate_open()
+
+    def admits_inline(self) -> bool:
+        """Whether a call may start now, in its caller's turn. If so, the process counts as `used`."""
+        if self._held or self._suspended or self._without_room or self.queued or self.observer is not None:
+            return False
+        gate = self.cell.gate
+        if self._redirect is not None or (gate is not None and not gate.is_open()):
+            return False
+        self.used = True
+        return True
 
     def begins(self, item: object) -> None:
         """The process starts to handle a message."""
@@ -329,47 +356,47 @@ class ProcessControl:
             or self._held
             or self._suspended
             or self._without_room
-            or self._cell.gate is not None
+            or self.cell.gate is not None
             or self._redirect is not None
             or self.observer is not None
-            or bool(self._system_tasks)
+            or bool(self.queued)
         )
 
     def system_tasks(self) -> deque[SystemTask] | None:
         """The waiting system tasks, or None. Cancelled ones at the front are dropped."""
-        system_tasks = self._system_tasks
+        system_tasks = self.queued
         while system_tasks and system_tasks[0].done.done():
             system_tasks.popleft()
-        self._system_tasks = system_tasks or None
-        return self._system_tasks
+        self.queued = system_tasks or None
+        return self.queued
 
     def redirected(self, message: object) -> bool:
         """Forward a message that has just arrived, if the process is redirected. Returns whether it was."""
         if self._redirect is None:
             return False
-        self._cell.kernel.forward(self._redirect, message)
+        self.cell.kernel.forward(self._redirect, message)
         return True
 
     def close(self, error: CalleeExited) -> None:
         """The process has exited."""
         self._ended = error
-        while self._system_tasks:
-            self._system_tasks.popleft().fail(error)
+        while self.queued:
+            self.queued.popleft().fail(error)
         if self.dependents is not None:
             self.dependents.close()
         on_exit, self.on_exit = self.on_exit, None
         if on_exit is not None:
-            self._cell.kernel.signal(Context().run, on_exit, error.reason)
-        self._cell.kernel.loop.call_soon(self._let_go, context=Context())
+            self.cell.kernel.signal(Context().run, on_exit, error.reason)
+        self.cell.kernel.loop.call_soon(self._let_go, context=Context())
 
     def _let_go(self) -> None:
         """Leave no cycle of references behind, unless messages to the process still have to be forwarded."""
         if self._redirect is None:
-            self._cell.control = None
+            self.cell.control = None
 
     def _wake(self) -> None:
         if self._ended is None:
-            self._cell.kernel.scheduler.wake(self._cell)
+            self.cell.kernel.scheduler.wake(self.cell)
 
 
 def _nothing(server: object) -> None:

@@ -37,10 +37,10 @@ class InlineServerCell(ServerCell):
         """
         if (
             self.scheduled
-            or self.control is not None
             or self.mailbox is not None
             or self.state != ALIVE
             or (self.optional is not None and not self._may_call_inline(self.optional))
+            or (self.control is not None and not self.control.admits_inline())
         ):
             return NOT_INLINE
         try:
@@ -69,7 +69,7 @@ class InlineServerCell(ServerCell):
                 if (
                     self.mailbox is None
                     and self.urgent is None
-                    and self.control is None
+                    and (self.control is None or self.control.queued is None)
                     and self.optional is None
                     and self.state == ALIVE
                 ):
@@ -111,7 +111,7 @@ class InlineServerCell(ServerCell):
         if (
             self.mailbox is None
             and self.urgent is None
-            and self.control is None
+            and (self.control is None or self.control.queued is None)
             and self.optional is None
             and self.state == ALIVE
         ):

@@ -20,6 +20,7 @@ from quorate.core.processes.cell import NOTHING, Cell, Gate
 from quorate.core.processes.crash_report import crash, report_late
 from quorate.core.processes.status import ALIVE, DEAD, EXITING, ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.timers import timeout
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.task_driver import Steps, awaiting
@@ -538,6 +539,20 @@ class ServerCell(Cell):
         self.arm_deadline()
         # (A coroutine is not wrapped, or cancelling it early would cause a "never awaited" warning.)
         return result if type(result) is CoroutineType else awaiting(result)
+
+    async def terminate_early(self, reason: object) -> None:
+        """See `ProcessControl.terminate`. Runs as a system task."""
+        self._terminated = True
+        if self.control is not None and self.control.dependents is not None:
+            self.control.dependents.exempt()
+        try:
+            async with timeout(self.kernel.clock, self.kernel.config.exit_deadline_s):
+                if isawaitable(result := self.server.terminate(reason)):
+                    await result
+        except Exit:
+            return
+        except (Exception, SystemExit) as error:  # noqa: BLE001 -- as in `_run_terminate`
+            report_late(self, error, "in terminate")
 
     def _gone(self) -> None:
         self._over()

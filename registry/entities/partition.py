@@ -27,6 +27,7 @@ from quorate.core import (
     EncodeError,
     Exit,
     Pid,
+    ProcessControl,
     Request,
     Timer,
     TooLarge,
@@ -42,6 +43,7 @@ from quorate.registry.routing.messages import RECONCILE, REMINDER
 
 from .activation import Activation, Passed, Surroundings
 from .checkpoints import Checkpoints, require_small
+from .fences import Fences
 from .held_process import INTERRUPTED, Handed, HandOverTooSlow
 from .pacer import Countdown
 from .reminders import Due
@@ -72,6 +74,7 @@ class Partition(Singleton[Left]):
     activation: ClassVar[type[Activation]] = Activation
     around: Surroundings
     checkpoints: Checkpoints
+    fences: Fences
 
     def __init__(self) -> None:
         self._active: dict[bytes, Activation] = {}  # by key; the one used last is at the end
@@ -90,6 +93,7 @@ class Partition(Singleton[Left]):
         self.checkpoints = Checkpoints(
             around.store, around.groups, around.name, around.session, lambda: self.fence, around.may_lack
         )
+        self.fences = Fences(around, lambda: self.fence, self._take_unbegun)
 
     def running(self) -> int:
         """The number of entities that run."""
@@ -106,6 +110,14 @@ class Partition(Singleton[Left]):
                 self._take(Passed(key, method, tuple(args), kwargs, caller, request.chain, request.trace))
                 return True
         return False
+
+    def reachable(self, key: bytes) -> ProcessControl | None:
+        """The process of an entity, for a call that takes the direct way. None unless all earlier messages have reached it."""
+        entity = self._active.pop(key, None) if self._open and not self._unbegun else None
+        if entity is None:
+            return None
+        self._active[key], entity.used_at = entity, self.around.clock.monotonic()
+        return entity.control
 
     def remind(self, delivery: Due) -> None:
         """Take a reminder for an entity."""
@@ -133,6 +145,9 @@ class Partition(Singleton[Left]):
         if entity is not None:
             self._active[message.key] = entity
             entity.accept(message)
+        elif not self.fences.may_start(message.key):
+            self._unbegun.append(message)
+            return
         else:
             self._make_room()
             entity = self._activate(message.key)
@@ -151,8 +166,15 @@ class Partition(Singleton[Left]):
     # Starting
 
     def _activate(self, key: bytes) -> Activation:
-        entity = self._active[key] = self.activation(self.around, self.checkpoints, self.fence, key, self)
+        fence = self.fences.present
+        entity = self._active[key] = self.activation(self.around, self.checkpoints, fence, key, self)
         return entity
+
+    def _deactivate(self, entity: Activation) -> None:
+        del self._active[entity.key]
+        self.fences.stopped(entity.key, entity.fence)
+        if self._open:
+            self.fences.tidy()
 
     def _start(self, entity: Activation) -> None:
         """Start the process of an entity. It handles no message until it has taken its state over."""
@@ -167,11 +189,11 @@ class Partition(Singleton[Left]):
                 start_held, kernel, around.kind, around.gate, around.lasts_s, factory
             )
         except (Exception, Exit, asyncio.CancelledError) as error:  # noqa: BLE001 -- whatever the user's class raises is its own failure to start
-            del self._active[entity.key]
+            self._deactivate(entity)
             self._not_started(entity, error)
             return
         entity.server, entity.control = server, control
-        server.name, server.fence, server._quorate_keeper = entity.term, self.fence, entity
+        server.name, server.fence, server._quorate_keeper = entity.term, entity.fence, entity
         control.on_exit = entity.exited
         if self._timer is None and (idle_s := self._idle_after_s()) is not None:
             self._timer = around.clock.call_later(self._look_s(idle_s), self._look)
@@ -235,7 +257,7 @@ class Partition(Singleton[Left]):
         entity.server = None  # which refers to it, so only the garbage collector could free both
         if self._active.get(entity.key) is not entity:
             return
-        del self._active[entity.key]
+        self._deactivate(entity)
         if entity.refuses:
             self._not_started(entity, "it has retired in take_over")
         elif entity.begun or entity.ending or self._over or not self.around.gate():

@@ -14,7 +14,17 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from quorate.consensus import Compare, Delete, Get, Op, Put, StoreError, TxnResult, created_at, unchanged
-from quorate.core import CalleeExited, Caller, DecodeError, MailboxFull, Pid, Timer, safe_repr, sleep
+from quorate.core import (
+    CalleeExited,
+    Caller,
+    DecodeError,
+    MailboxFull,
+    Pid,
+    ProcessControl,
+    Timer,
+    safe_repr,
+    sleep,
+)
 from quorate.registry.errors import ClaimLost, DoesNotStart, Removed, StaleFence, StateUnavailable
 from quorate.registry.records.keys import FAILURES, JOBS, OWNERS, WANTS
 from quorate.registry.records.singleton_records import (
@@ -193,6 +203,9 @@ class SingletonPartition(Partition):
 
     # Messages
 
+    def reachable(self, key: bytes) -> ProcessControl | None:
+        return None if key in self._waiting else super().reachable(key)
+
     def _take(self, message: Passed) -> None:
         key = message.key
         if key in self._active and key not in self._waiting:
@@ -238,10 +251,13 @@ class SingletonPartition(Partition):
             if failing.tries >= PATIENT_TRIES:
                 self._refuse_calls(key, failing)
             return
+        item = self.around.store.peek(WANTS + key).value
+        assert item is not None
+        if not self.fences.may_start(key, item.create_revision):
+            return
         self.around.mark_used()
         singleton = self._activate(key)
-        item = self.around.store.peek(WANTS + key).value
-        assert isinstance(singleton, PartitionedSingleton) and item is not None
+        assert isinstance(singleton, PartitionedSingleton)
         singleton.partition, singleton.created, singleton.failed = self, item.create_revision, False
         for message in sorted(self._waiting.pop(key, []), key=lambda message: message.number):
             super()._take(message)

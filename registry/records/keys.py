@@ -10,6 +10,7 @@
     sf/<name>  why it does not start                      in the session of the node that tries
     sh/<name>  its last owner, and missing states         durable, written by owners
     sj/<name>  until when its periodic jobs have run      durable, written by owners
+    sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
     su/<name>  fences of the first release's states       durable; see `unlisted.py`
@@ -43,6 +44,7 @@ CHECKPOINTS = b"sc/"
 FAILURES = b"sf/"
 HISTORIES = b"sh/"
 JOBS = b"sj/"
+NEW_FENCES = b"sn/"
 ENTITIES = b"se/"
 IDENTITIES = b"si/"
 STORED = b"sd/"

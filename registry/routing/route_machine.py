@@ -132,6 +132,11 @@ class Route:
         return self._label
 
     @property
+    def direct_to(self) -> int:
+        """The fence of the ownership to which a message would be sent immediately, or 0."""
+        return self._label.fence if self._phase is Phase.DIRECT and self._label is not None else 0
+
+    @property
     def waiting(self) -> int:
         """The number of messages held here."""
         return len(self._held) + len(self._bounced)

@@ -8,7 +8,7 @@ owner is still working on it.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from inspect import isfunction
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -37,6 +37,8 @@ from quorate.core import (
     method_name,
     start_proxy,
 )
+from quorate.core.processes.calls import PendingCall
+from quorate.core.processes.cell import NOT_INLINE
 from quorate.registry.backlog import Backlog
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
@@ -46,6 +48,7 @@ from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
 
 from .delivery_machine import CONFIRMED, Bounce, Envelope, Flush, Flushed, Lost
+from .direct import Copying, FindLocal, returned
 from .lost_links import LostLinks
 from .messages import ENTITY, MESSAGE, Call, CallAnswer, Plain, decode_answer, pack_content
 from .route_machine import HELD_LIMIT, Effect, Fail, Failure, Phase, Route, RoutedMessage, Send, SendFlush
@@ -163,7 +166,7 @@ class EntityRef(SingletonRef[S_co]):
         async def _call(self, method, /, *args, **kwargs):
             """See `Ref.call`."""
             content = (self.key, method_name(method), args, kwargs)
-            return await self._kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s)
+            return await self._kernel.call(self.pid, ENTITY, content, {}, self._timeout_s)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Ref.cast`."""
@@ -242,6 +245,8 @@ class SingletonProxy:
             error=SingletonOverloaded,
         )
 
+        self.process.inline = self._call_inline
+
     def __str__(self) -> str:
         """What a `CallTimeout` names as the target, at the end of that time."""
         return f"the singleton {self.term!r}{self.why_not()}"
@@ -261,6 +266,27 @@ class SingletonProxy:
         return reason
 
     # Runs in the sender's stack
+
+    def _call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+        """See `direct.py`."""
+        router, key = self.router, b""
+        if name == ENTITY:
+            key, name, args, kwargs = args
+        control = None if router.transport.acting else router.find_local(self.name, self.route.direct_to, key)
+        answer = NOT_INLINE if control is None else control.cell.call_inline(name, args, kwargs)
+        if answer is NOT_INLINE:
+            return answer
+        if type(answer) is PendingCall:
+            waiting = PendingCall(
+                router.node.kernel.loop.create_future(), name, EntityTarget(self, key) if key else self
+            )
+            Copying(router.codec, answer, waiting)
+            return waiting
+        codec = router.codec
+        try:
+            return codec.decode(codec.encode(answer))
+        except (EncodeError, TooLarge, DecodeError):
+            raise returned(codec, answer)[1] from None  # type: ignore[misc]  # it fails in the same way
 
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
@@ -475,6 +501,7 @@ class Router:
         directory: Directory,
         transport: SingletonTransport,
         add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
+        find_local: FindLocal,
     ) -> None:
         """`add_partition(name)` has a partition run from now on, or returns the name of the one to use instead."""
         self.node = node
@@ -482,6 +509,7 @@ class Router:
         self.directory = directory
         self.transport = transport
         self._add_partition = add_partition
+        self.find_local = find_local
         self._proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[
             bytes, float

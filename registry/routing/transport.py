@@ -65,7 +65,7 @@ class SingletonTransport:
         self._kernel = node.kernel
         self._reader = reader
         self._acts: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._acting = False
+        self.acting = False  # an action runs, so later ones wait
         self._watched: dict[Pid, MonitorRef] = {}
         # By node: messages that wait for space in the link's send queue. They may be large states of thousands of
         # singletons. The link itself would be closed if it had to keep so much.
@@ -79,9 +79,9 @@ class SingletonTransport:
     def submit(self, act: Callable[..., object], *args: Any) -> None:
         """Run `act(*args)` after the present action, and after everything that was submitted before."""
         self._acts.append((act, args))
-        if self._acting:
+        if self.acting:
             return
-        self._acting = True
+        self.acting = True
         try:
             while self._acts:
                 act, args = self._acts.popleft()
@@ -90,7 +90,7 @@ class SingletonTransport:
                 except Exception:
                     log.exception("bug in quorate: %r failed", act)
         finally:
-            self._acting = False
+            self.acting = False
 
     def task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine that has to wait. It reports its result through `submit`."""

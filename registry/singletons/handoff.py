@@ -4,11 +4,11 @@
     1 drain the mailbox, call `hand_over()`
     2 StateTransfer(fence, state)    ---------->  3 keep the state
     4                                <----------  StateReceived(session)
-    5 commit: the target owns it     ---------------------------------------->  a new fence
+    5 `terminate`, then the commit   ---------------------------------------->  a new fence
     6 forward the waiting messages   ---------->  7 `take_over(state)`, then the messages
 
 If `hand_over()` raises, or a message had to be cancelled, the process is stopped, and the singleton starts again from its checkpoint. If anything else
-fails before 5, it takes its state back and continues. If the outcome of 5 is unknown, the source first renews its own
+fails before 5, it takes its state back and continues; after a `terminate` of its own, a new process does. If the outcome of 5 is unknown, the source first renews its own
 record, so that a late commit can only fail. The ownership machine decides each next step. If a topology forbids a link
 between the two nodes, the move does not begin.
 
@@ -19,6 +19,7 @@ removes it from that list. So unless a disk fails, it is always on one from whic
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -311,11 +312,19 @@ def receive(runner: RunnerBase, transfer: StateTransfer) -> None:
 # -- 5: the store decides ------------------------------------------------------------------------------------
 
 
+async def terminate(instance: Instance) -> None:
+    """Run the singleton's `terminate` while this node is still the owner, so that it has ended when the next one starts."""
+    assert instance.control is not None
+    with suppress(CalleeExited):
+        await instance.control.terminate(MOVED)
+
+
 async def commit(runner: RunnerBase, effect: o.Commit) -> None:
     """Make the target the owner."""
     instance = runner.instance
     assert instance is not None
     instance.to_keep = None
+    await terminate(instance)
     try:
         if not instance.is_small():
             await _write_large(runner, instance)
@@ -393,6 +402,9 @@ async def resume(runner: RunnerBase, effect: o.Resume) -> None:
     """The move was called off: the process continues. If it has handed its state over, it takes it back first."""
     instance = runner.instance
     if instance is None or instance.control is None:
+        return
+    if instance.control.terminated:  # it starts again, with the state that it has handed over
+        runner.host.node.kernel.stop_process(instance.control.pid, MOVED)
         return
     if instance.draining:
         instance.go_on()

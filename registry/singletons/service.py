@@ -19,8 +19,20 @@ from quorate.consensus import (
     Store,
     StoreError,
 )
-from quorate.core import ConfigError, DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep, timeout
+from quorate.core import (
+    ConfigError,
+    DecodeError,
+    Disk,
+    Pid,
+    ProcessControl,
+    ProcessNode,
+    Ref,
+    Timer,
+    sleep,
+    timeout,
+)
 from quorate.registry.entities.pacer import while_falling
+from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
 from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
 from quorate.registry.logs import log_about
@@ -111,7 +123,9 @@ class Singletons:
         self._disk = disk
         self._parking = Parking(disk)
         self._wants = Wants(node, store, self._directory)
-        self._router = Router(node, self._directory, self._transport, self._wants.add_partition)
+        self._router = Router(
+            node, self._directory, self._transport, self._wants.add_partition, self._find_local
+        )
         self._host = Host(
             node,
             store,
@@ -568,6 +582,18 @@ class Singletons:
         self._changed.set()
 
     # Internal
+
+    def _find_local(self, name: bytes, fence: int, key: bytes) -> ProcessControl | None:
+        """See `FindLocal`."""
+        runner = self._host.runners.get(name)
+        instance = None if runner is None else runner.instance
+        if instance is None or instance.fence != fence:
+            return None
+        if instance.began is not None:
+            instance.mark_used()
+        if isinstance(instance.server, Partition):
+            return instance.server.reachable(key)
+        return None if key else instance.control
 
     def _empty(self) -> bool:
         """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""

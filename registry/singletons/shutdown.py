@@ -112,6 +112,9 @@ async def retire(runner: RunnerBase, effect: o.Retire) -> None:
         or not await handoff.take_state(runner, instance, Phase.RETIRING)
     ):
         return
+    await handoff.terminate(instance)
+    if instance.over or runner.machine.phase is not Phase.RETIRING:
+        return  # its state is kept by what has ended it
     assert instance.encoded is not None
     given_up = instance.given_up = asyncio.get_running_loop().create_future()
     try:

@@ -227,10 +227,12 @@ def test_the_gate_is_asked_before_each_resumption(play: Play) -> None:
         ref = await node.start(Sleepy)
         gate = Gate()
         node.control(ref.pid).set_gate(gate)
-        await ref.call(Sleepy.doze, 0)
-        few = gate.asked
-        await ref.call(Sleepy.doze, 5)
-        assert gate.asked - few == few + 5
+        asked = []
+        for count in (0, 0, 5):  # only the first call goes through the mailbox
+            before = gate.asked
+            await ref.call(Sleepy.doze, count)
+            asked.append(gate.asked - before)
+        assert asked[2] == asked[1] + 5
 
     play.one(main)
 

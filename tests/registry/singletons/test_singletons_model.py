@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from quorate.core import CallError, Ref
 from quorate.registry import Name, Singletons
+from quorate.registry.records.keys import PartitionName
 from tests.registry.support import Ledger, Singles
 from tests.support import run, turns
 
@@ -158,7 +159,10 @@ async def _play(steps: list[tuple[str, str]], *, entity: bool) -> None:
         await singles.until(lambda: all(one.done() for one in pending), 60.0, 1.0)
         final = asyncio.ensure_future(refs["a"].call(Ledger.where))
         await singles.until(final.done)
-        assert final.result() == (singles.owner(owned_as), singles.fence(owned_as))
+        owner, fence = final.result()
+        assert owner == singles.owner(owned_as)
+        restarted_in_place = isinstance(owned_as, PartitionName) and fence > singles.fence(owned_as)
+        assert fence == singles.fence(owned_as) or restarted_in_place
         await asyncio.gather(*pending, return_exceptions=True)
         history.check()
         await singles.until(lambda: not any(singles[letter].parked() for letter in "abc"), 120.0, 1.0)
