@@ -125,25 +125,23 @@ INLINE_CALLS = (
     Mutant(
         "a call is handled at once by a server at work",
         "servers/inline_cell.py",
-        "            self.scheduled\n            or self.control is not None\n",
-        "            self.control is not None\n",
+        "            self.scheduled\n            or self.mailbox is not None\n",
+        "            self.mailbox is not None\n",
         first=ONE_AT_A_TIME,
     ),
     Mutant(
         "a call is handled at once though a message waits",
         "servers/inline_cell.py",
-        "            self.scheduled\n"
-        "            or self.control is not None\n"
-        "            or self.mailbox is not None\n",
-        "            (self.scheduled and self._current is not NOTHING)\n            or self.control is not None\n",
+        "            self.scheduled\n            or self.mailbox is not None\n",
+        "            (self.scheduled and self._current is not NOTHING)\n",
         first=ORDER,
     ),
     Mutant(
         "a call is handled at once though the server is held",
         "servers/inline_cell.py",
-        "            or self.control is not None\n",
+        "            or (self.control is not None and not self.control.admits_inline())\n",
         "",
-        first="servers/test_control.py::test_the_gate_is_asked_before_each_resumption[simulation]",
+        first="servers/test_control.py::test_an_idle_server_takes_no_call_while_it_may_not[simulation-hold]",
     ),
     Mutant(
         "a call at once overtakes the beginning of a reentrant one",
@@ -183,14 +181,14 @@ INLINE_CALLS = (
     Mutant(
         "an errand that came during a call at once is forgotten",
         "servers/inline_cell.py",
-        "                    and self.control is None\n",
+        "                    and (self.control is None or self.control.queued is None)\n",
         "",
         first=MEANWHILE,
     ),
     Mutant(
         "an errand that came during a coroutine's call at once is forgotten",
         "servers/inline_cell.py",
-        "\n            and self.urgent is None\n            and self.control is None\n",
+        "\n            and self.urgent is None\n            and (self.control is None or self.control.queued is None)\n",
         "\n            and self.urgent is None\n",
         first=MEANWHILE,
     ),

@@ -237,6 +237,24 @@ def test_the_gate_is_asked_before_each_resumption(play: Play) -> None:
     play.one(main)
 
 
+@pytest.mark.parametrize("how", ["hold", "suspend", "gate"])
+def test_an_idle_server_takes_no_call_while_it_may_not(play: Play, how: str) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        ref, control, server = await started(node)
+        control.set_gate(lambda: False) if how == "gate" else getattr(control, how)()
+        await turns()
+        call = asyncio.ensure_future(ref.call(Steps.note, 1))
+        await turns()
+        assert server.lines == []
+        control.set_gate(None)
+        control.release()
+        control.resume()
+        await call
+        assert len(server.lines) == 1
+
+    play.one(main)
+
+
 def test_a_gate_that_raises_counts_as_closed(play: Play, caplog: pytest.LogCaptureFixture) -> None:
     async def main(node: ProcessNode, world: World) -> None:
         ref, control, server = await started(node)
