@@ -14,7 +14,7 @@ REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint docs bench sim jepsen jepsen-ci fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint docs bench evidence sim jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -58,6 +58,10 @@ docs: $(READY)   ## the documentation site, in build/site
 bench: $(READY)  ## figures, beside peers in the same run
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks
+
+evidence: $(READY) ## the table of docs/evidence.md, in four minutes; run it on an idle machine
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
+	@$(BIN)/python -m benchmarks.evidence
 
 sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change; SEEDS=1..1000 for more
 	@for workload in $(WORKLOADS); do \

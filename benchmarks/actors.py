@@ -80,12 +80,12 @@ main([Rounds]) ->
 
 def run() -> list[Row]:
     """Return all figures, Quorate's first. Systems that are not installed are left out."""
-    systems = {name: _python(name, ROUNDS if name in BOTH else 3) for name in PYTHON}
+    systems = {name: python_figures(name, ROUNDS if name in BOTH else 3) for name in PYTHON}
     for system, rounds in million().items():
         systems[system] += rounds
     found = {name: figures for name, figures in systems.items() if figures}
     if shutil.which("erlc"):
-        found["Erlang/OTP"] = _erlang()
+        found["Erlang/OTP"] = erlang_figures(ROUNDS)
     rows: list[Row] = []
     for figure, (title, unit) in FIGURES.items():
         for system, rounds in found.items():
@@ -105,7 +105,7 @@ def million() -> dict[str, list[dict[str, float]]]:
             file=sys.stderr,
         )
         return {}
-    return {system: _python(f"{system}-million", 1) for system in BOTH}
+    return {system: python_figures(f"{system}-million", 1) for system in BOTH}
 
 
 def _free_gb() -> float:
@@ -115,7 +115,7 @@ def _free_gb() -> float:
     return int(available.split()[1]) * 1024 / 1e9
 
 
-def _python(system: str, rounds: int) -> list[dict[str, float]]:
+def python_figures(system: str, rounds: int) -> list[dict[str, float]]:
     """Run one child process per round, since memory figures need a fresh process."""
     figures: list[dict[str, float]] = []
     for _ in range(rounds):
@@ -134,14 +134,15 @@ def _python(system: str, rounds: int) -> list[dict[str, float]]:
     return figures
 
 
-def _erlang() -> list[dict[str, float]]:
+def erlang_figures(rounds: int) -> list[dict[str, float]]:
+    """Return the figures of Erlang/OTP for each round."""
     import tempfile
 
     with tempfile.TemporaryDirectory() as folder:
         with open(f"{folder}/bench.erl", "w") as source:
             source.write(ERLANG)
         subprocess.run(["erlc", "bench.erl"], cwd=folder, check=True, capture_output=True)
-        done = _output(["erl", "-noinput", "+P", "1000000", "-eval", f'bench:main(["{ROUNDS}"])'], folder)
+        done = _output(["erl", "-noinput", "+P", "1000000", "-eval", f'bench:main(["{rounds}"])'], folder)
     return [json.loads(line) for line in done.splitlines() if line.startswith("{")]
 
 

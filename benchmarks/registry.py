@@ -56,7 +56,7 @@ async def nodes(store: str = "raft") -> AsyncIterator[list[Child]]:
             yield [cluster.children[(first + offset) % 3] for offset in range(3)]
 
 
-async def rates(scope: str, store: str = "raft") -> Figures:
+async def rates(scope: str, store: str = "raft", rounds: int = ROUNDS) -> Figures:
     """Registrations and look-ups, on a node that does not lead."""
     found: Figures = defaultdict(list)
     many = 20_000 if store == "raft" else 5000
@@ -64,7 +64,7 @@ async def rates(scope: str, store: str = "raft") -> Figures:
     async with nodes(store) as (asked, *others):
         await others[0].ask("announce", scope, "known")
         await asked.ask("register", scope, 1, 50)
-        for _ in range(ROUNDS):
+        for _ in range(rounds):
             found["register_1"].append(one / await asked.ask("register", scope, 1, one))
             found["register_64"].append(64 * each / await asked.ask("register", scope, 64, each))
             found["bulk_1"].append(many / await asked.ask("register", scope, 1, many, True))
