@@ -18,8 +18,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import quorate
-
 ROOT = Path(__file__).resolve().parents[1]
 DOCS, HERE, BUILD = ROOT / "docs", ROOT / "website", ROOT / "build"
 STAGED, SITE = BUILD / "docs", BUILD / "site"
@@ -89,19 +87,19 @@ def source_page(file: Path) -> str:
     return page
 
 
+def listed_names(reference: str) -> dict[str, list[str]]:
+    """The names in the first two tables of the reference, by their topic."""
+    front, rest = reference.split("\n## Names by topic\n")
+    rows = [("The twelve names", " ".join(re.findall(r"^\| (`.*?) \|", front, re.MULTILINE)))]
+    rows += re.findall(r"^\| (.*?) \| (`.*) \|$", rest.split("\n## ")[0], re.MULTILINE)
+    return {topic: re.findall(r"`([\w.]+)`", names) for topic, names in rows}
+
+
 def with_docstrings(reference: str) -> str:
-    """Replace each list of names by their docstrings. Public names that no list has come last."""
-    listed = re.findall(r"^- `quorate\.([\w.]+)`", reference, re.MULTILINE)
-    current = [name for name in quorate.__all__ if name in vars(quorate)]  # without the deprecated ones
-    public = [(name, getattr(quorate, name)) for name in current if name not in listed]
-    rest = [
-        f"- `quorate.{name}`\n"
-        for name, value in public
-        if not (isinstance(value, type) and issubclass(value, quorate.QuorateError))
-    ]
-    if rest:
-        reference += "\n## Other names\n\n" + "".join(rest)
-    return re.sub(r"^- `(quorate\.[\w.]+)`.*", r"::: \1\n", reference, flags=re.MULTILINE)
+    """Append the docstrings of the listed names."""
+    for topic, names in listed_names(reference).items():
+        reference += f"\n## API: {topic}\n" + "".join(f"\n::: quorate.{name}\n" for name in names)
+    return reference
 
 
 def pages(nav: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:

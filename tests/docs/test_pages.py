@@ -4,7 +4,9 @@ import ast
 import pkgutil
 import re
 import shlex
+import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -14,10 +16,15 @@ import typer
 
 import quorate
 from quorate.cli.app import app
+from website.__main__ import listed_names
 
 from .pages import DOCS, FENCED, PAGES, ROOT, blocks
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+PROMISES = ROOT / "tests/PROMISES.md"
+REFERENCE = (DOCS / "reference.md").read_text()
+MONTH = "January|February|March|April|May|June|July|August|September|October|November|December"
+DATE = re.compile(rf"\b20\d\d-\d\d-\d\d|\b\d\d? (?:{MONTH})\b|\b(?:{MONTH}) (?:20\d\d|\d\d?)\b")
 COMMAND = r"(?:\$ )?(?:[A-Z_]+=\S+ )*(?:\.venv/bin/)?quorate +([^\n]*)"
 
 
@@ -100,7 +107,7 @@ def test_every_class_and_function_in_a_sentence_exists(page: Path) -> None:
             pkgutil.resolve_name(name)
 
 
-@each_page
+@pytest.mark.parametrize("page", [*PAGES, PROMISES], ids=lambda page: page.name)
 def test_every_linked_file_and_test_exists(page: Path) -> None:
     for text, path in re.findall(r"\[([^\]]*)\]\(([\w./-]+)[#)]", FENCED.sub("", page.read_text())):
         target = page.parent / path
@@ -109,11 +116,34 @@ def test_every_linked_file_and_test_exists(page: Path) -> None:
             assert f"def {test[1]}(" in target.read_text(), text
 
 
+@each_page
+def test_no_page_has_a_date(page: Path) -> None:
+    assert DATE.findall(page.read_text()) == []
+
+
+def test_the_reference_opens_with_twelve_names_and_lists_every_other_public_name_once() -> None:
+    topics = list(listed_names(REFERENCE).values())
+    listed = [name for names in topics for name in names]
+    assert len(topics[0]) == 12
+    assert len(listed) == len(set(listed))
+    for name in listed:
+        pkgutil.resolve_name(f"quorate.{name}")
+    with warnings.catch_warnings(action="error", category=DeprecationWarning):
+        for name in set(quorate.__all__) - set(listed):
+            with suppress(DeprecationWarning):
+                value = getattr(quorate, name)
+                assert isinstance(value, type) and issubclass(value, quorate.QuorateError), name
+
+
+def test_the_reference_lists_every_command() -> None:
+    assert set(re.findall(r"`quorate ([a-z][a-z-]*)", REFERENCE)) == set(root_command().commands)
+
+
 def test_every_promise_names_a_test() -> None:
-    tables = re.findall(r"\| test \|\n.*\n((?:\|.*\n)+)", (DOCS / "promises.md").read_text())
+    tables = re.findall(r"\| test \|\n.*\n((?:\|.*\n)+)", PROMISES.read_text())
     rows = "".join(tables).splitlines()
     assert rows
-    assert [row for row in rows if not re.search(r"\[`test_\w+`\]\(\.\./tests/", row)] == []
+    assert [row for row in rows if not re.search(r"\[`test_\w+`\]\(", row)] == []
 
 
 @pytest.mark.parametrize(
@@ -126,7 +156,7 @@ def test_every_promise_names_a_test() -> None:
     ids=lambda columns: type(columns[0]).__name__,
 )
 def test_the_page_of_settings_has_their_real_values(columns: list[object]) -> None:
-    section = (DOCS / "settings.md").read_text().split(f"## {type(columns[0]).__name__}\n")[1].split("## ")[0]
+    section = REFERENCE.split(f"## {type(columns[0]).__name__}\n")[1].split("## ")[0]
     rows = re.findall(r"^\| `(\w+)` \| ([\d., |]+) \|", section, re.MULTILINE)
     assert rows
     for name, values in rows:

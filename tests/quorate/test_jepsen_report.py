@@ -16,7 +16,7 @@ from quorate.jepsen_like.runs.rejudge import rejudge
 from quorate.jepsen_like.verdict import Verdict, judge
 
 VALID, INVALID, UNKNOWN, NO_VERDICT = 0, 1, 2, 254
-PAGE = Path(__file__).parents[2] / "docs/reports.md"
+PAGE = Path(__file__).parents[2] / "docs/testing.md"
 STALE_EDN = """
 {:process 0, :type :invoke, :f :write, :value 2}
 {:process 0, :type :ok, :f :write, :value 2}
@@ -103,7 +103,7 @@ def test_files_of_one_name_get_a_page_each_and_an_index_with_the_worst_outcome()
 @pytest.mark.long
 def test_the_commands_of_the_manual_work(capsys: pytest.CaptureFixture[str]) -> None:
     Path("history.edn").write_text(STALE_EDN)
-    commands = re.findall(r"^    quorate (.*)$", PAGE.read_text(), re.MULTILINE)
+    commands = re.findall(r"^    quorate (.*)$", PAGE.read_text().split("## Reports\n")[1], re.MULTILINE)
     assert [main(shlex.split(command, comments=True)) for command in commands] == [VALID, VALID, INVALID]
     assert "linearizable" not in "".join(re.findall("carried over.*", capsys.readouterr().out))
     assert Path("again/index.html").exists() and "Candidate orders" in Path("report/history.html").read_text()

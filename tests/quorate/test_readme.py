@@ -19,9 +19,7 @@ from .test_node import names
 
 ROOT = pathlib.Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
-SINGLETONS = (ROOT / "docs" / "singletons.md").read_text()
-SIMULATION = (ROOT / "docs" / "simulation.md").read_text()
-PROCESSES = (ROOT / "docs" / "processes.md").read_text()
+SINGLETONS = (ROOT / "docs" / "objects.md").read_text()
 
 
 def block(language: str, after: str, text: str = SINGLETONS) -> str:
@@ -83,66 +81,11 @@ def test_three_voters_take_a_fourth_node_and_a_fifth_without_a_disk_by_the_lines
     asyncio.run(cluster())
 
 
-def test_the_example_of_a_simulation_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:
-    program = tmp_path / "test_ledger.py"
-    program.write_text(block("python", "## A test of your own", SIMULATION))
-    ran = subprocess.run(
-        [sys.executable, "-W", "error", str(program)], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert (ran.stdout, ran.returncode) == (block("text", "It prints", SIMULATION), 0)
-    assert "cookie" not in ran.stderr
-    assert "Traceback" not in ran.stderr  # stderr may have warnings of the other nodes about the dead one
-
-
-RUN_AS_PRINTED = "<!-- tests/quorate/test_readme.py runs this as printed -->"
-HEADINGS = re.findall(rf"^(## .*)\n(?:(?!^## ).*\n)*?{RUN_AS_PRINTED}", PROCESSES, re.MULTILINE)
-
-
-def test_the_page_of_processes_has_examples_that_are_run() -> None:
-    assert len(HEADINGS) == PROCESSES.count(RUN_AS_PRINTED) == 7
-
-
-@pytest.mark.parametrize("heading", HEADINGS)
-def test_the_examples_of_processes_print_what_their_page_says(tmp_path: pathlib.Path, heading: str) -> None:
-    free = str(asyncio.run(free_port()))
-    section = PROCESSES[PROCESSES.index(heading) :]
-    program = tmp_path / "program.py"
-    program.write_text(block("python", heading, section).replace("9101", free))
-    ran = subprocess.run(
-        [sys.executable, "-W", "error", str(program)], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", "It prints", section), "", 0)
-
-
-def test_the_example_of_names_and_groups_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:
-    page, program = (ROOT / "docs" / "registry.md").read_text(), tmp_path / "program.py"
-    program.write_text(block("python", RUN_AS_PRINTED, page))
-    ran = subprocess.run(
-        [sys.executable, "-W", "error", str(program)], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert (ran.stdout, ran.stderr, ran.returncode) == (block("text", RUN_AS_PRINTED, page), "", 0)
-
-
-def test_every_command_of_the_readme_and_the_manual_exists(tmp_path: pathlib.Path) -> None:
-    from quorate.cli.app import app
-
-    known = {info.name or getattr(info.callback, "__name__", "") for info in app.registered_commands}
-    known |= {group.typer_instance.info.name for group in app.registered_groups if group.typer_instance}
-    manual = (ROOT / "docs" / "command.md").read_text()
-    named = set(re.findall(r"`quorate ([a-z][a-z-]*)", README + manual))
-    assert named == {name.replace("_", "-") for name in known}
-
-
 def test_every_file_that_the_documents_name_exists() -> None:
     for document in (
         "README.md",
         "ARCHITECTURE.md",
-        "docs/command.md",
-        "docs/processes.md",
-        "docs/production.md",
-        "docs/registry.md",
-        "docs/simulation.md",
-        "docs/web.md",
+        *(f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")),
         "CHANGELOG.md",
     ):
         text = (ROOT / document).read_text()
