@@ -12,40 +12,37 @@ import pytest
 
 from tests.quorate.test_examples import free_base_port
 
-from .pages import DOCS, README, SKILL, blocks, matches, run, save_program, shell, with_ports
+from .pages import DOCS, README, SKILL, blocks, run, save_program, shell, with_ports
+from .reader import reading
 
 pytestmark = pytest.mark.long
 
 
-def prompts(text: str) -> list[str]:
-    return re.findall(r"^\$ (.*)", "".join(blocks(text, "console")), re.MULTILINE)
+@pytest.mark.parametrize("victim", ["loop", "cron", "entity"])
+def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Path, victim: str) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(README.read_text().replace("/^loop/", f"/^{victim}/"))
+    kinds = {"loop", "cron", "entity"}
 
+    def owners(log: str) -> dict[str, str]:
+        """The latest process of each kind."""
+        return dict(re.findall(r"^(\w+) .* in process (\d+)$", log, re.MULTILINE))
 
-def test_the_poller_of_the_readme_polls(tmp_path: Path) -> None:
-    text = README.read_text()
-    save_program(text, "poller.py", tmp_path)
-    (command,) = re.findall(r"`(quorate node [^`]*)`", text)
-    with shell(f"{command} --name node@127.0.0.1:{free_base_port(())}", tmp_path) as node:
-        next(matches(node, r"^polling with fence \d+$"))
-
-
-def test_the_ticker_of_the_home_page_is_taken_over_with_a_higher_fence(tmp_path: Path) -> None:
-    text = with_ports((DOCS / "index.md").read_text(), free_base_port())
-    save_program(text, "ticker.py", tmp_path)
-    start, kill, stop = prompts(text)
-    kill = re.sub(r"\d+$", "$owner", kill)
-    with shell(f"{start}; read owner; {kill}; read; {stop}; wait", tmp_path) as terminal:
-        assert terminal.stdin is not None
-        ticks = matches(terminal, r"^[\d:]+ tick in process (\d+), fence (\d+)$")
-        first = next(ticks)
-        print(first[1], file=terminal.stdin, flush=True)
-        later = next(tick for tick in ticks if tick[1] != first[1])
-        assert int(later[2]) > int(first[2])
-        terminal.communicate("\n")
+    with reading(str(page), tmp_path) as reader:
+        reader.type("python app.py")
+        reader.look("tail", lambda out: set(owners(out)) == kinds and " counts 1 " not in out)
+        dead = owners(reader.read("app.log"))[victim]
+        reader.type("kill -9")
+        reader.look("tail", lambda out: set(owners(out)) == kinds and dead not in owners(out).values())
+        counts = [int(count) for count in re.findall(r"counts (\d+)", reader.read("app.log"))]
+        assert counts == sorted(counts) and set(counts) == set(range(1, counts[-1] + 1))
+        assert len(counts) - counts[-1] <= 1, "only a count that was not yet saved may be repeated"
+        reader.type("kill %1")
+        assert "Traceback" not in reader.read("nodes.log")
 
 
 class Terminals:
-    """The three terminals of `ten-minutes.md`, and what they have printed so far."""
+    """The three terminals of `tutorial.md`, and what they have printed so far."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         self._stack, self._folder = stack, folder
@@ -88,8 +85,8 @@ class Terminals:
 
 
 @pytest.mark.usefixtures("children_take_sigint")
-def test_the_ledger_of_ten_minutes_loses_no_acknowledged_posting(tmp_path: Path) -> None:
-    text = with_ports((DOCS / "ten-minutes.md").read_text(), free_base_port())
+def test_the_ledger_of_the_tutorial_loses_no_acknowledged_posting(tmp_path: Path) -> None:
+    text = with_ports((DOCS / "tutorial.md").read_text(), free_base_port())
     save_program(text, "ledger.py", tmp_path)
     starts, whereis, kill, pause, wake, cut, heal = blocks(text, "sh")
 
@@ -132,23 +129,6 @@ def test_the_ledger_of_ten_minutes_loses_no_acknowledged_posting(tmp_path: Path)
         nodes.until("balance", *map(nodes.start, starts.splitlines()))
         assert nodes.balances[-1] > before
         assert len(set(nodes.balances)) == len(nodes.balances)
-
-
-def test_some_seeds_find_the_planted_bug_again_and_again_and_none_fails_without_it(tmp_path: Path) -> None:
-    text = (DOCS / "simulation.md").read_text()
-    save_program(text, "test_ledger.py", tmp_path)
-    search, repeat = prompts(text)
-    code, output = run(search, tmp_path)
-    seeds = re.findall(r"^FAILED \S+\[(\d+)\]", output, re.MULTILINE)
-    assert code == 1 and seeds, output
-
-    lost = r"an acknowledged posting is lost\nE +(assert \d+ > \d+)"
-    _, again = run(repeat.replace("[1]", f"[{seeds[0]}]"), tmp_path)
-    assert re.findall(lost, again)[0] == re.findall(lost, output)[0]
-
-    save_program(text.replace("(self.balance)  #", "(self.balance + amount)  #"), "test_ledger.py", tmp_path)
-    code, output = run(search, tmp_path)
-    assert code == 0, output
 
 
 def test_the_program_of_the_skill_prints_what_it_says(tmp_path: Path) -> None:

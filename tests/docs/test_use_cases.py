@@ -1,14 +1,30 @@
-"""The pages of the use cases work as printed, including their kills."""
+"""The recipes work as printed, including their kills."""
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import groupby, pairwise
 from pathlib import Path
 
 import pytest
 
+from .pages import DOCS
 from .reader import Reader, reading
 
 pytestmark = pytest.mark.long
+
+
+@contextmanager
+def recipe(heading: str, folder: Path) -> Iterator[Reader]:
+    """Read one recipe, between the set-up and the last section, which all recipes share."""
+    _, set_up, *recipes, end = (DOCS / "recipes.md").read_text().split("\n## ")
+    (section,) = [text for text in recipes if text.startswith(heading)]
+    page = folder / "page.md"
+    page.write_text(set_up + section + end)
+    with reading(str(page), folder) as reader:
+        reader.type("quorate node")
+        yield reader
+        reader.type("kill $store")
 
 
 def column(text: str, number: int) -> list[str]:
@@ -26,11 +42,7 @@ def seconds(time: str) -> int:
 
 
 def test_one_worker_of_three_polls_and_another_after_its_death(tmp_path: Path) -> None:
-    with reading("run-once.md", tmp_path) as reader:
-        reader.type("uvicorn bug:app --workers 3")
-        reader.wait(lambda: len(set(column(reader.read("bug.log"), 2))) >= 3)
-        reader.look("tail", lambda out: len(set(column(out, 2))) == 3)
-        reader.type("kill $web")
+    with recipe("Run a loop", tmp_path) as reader:
         reader.type("uvicorn app:app --workers 3")
         reader.look("tail", lambda out: out.count("polls with") == 3)
         reader.type("kill -9")
@@ -43,8 +55,8 @@ def test_one_worker_of_three_polls_and_another_after_its_death(tmp_path: Path) -
 
 
 def test_the_next_owner_of_the_jobs_makes_up_for_the_missed_times(tmp_path: Path) -> None:
-    with reading("cron.md", tmp_path) as reader:
-        reader.type("python jobs.py a")
+    with recipe("Cron", tmp_path) as reader:
+        reader.type("python jobs.py")
         reader.look("tail", lambda out: out.count("bill for") == 2)
         reader.type("kill -9")
         reader.wait(lambda: len(owners(reader.read("jobs.log"))) >= 2)
@@ -60,7 +72,7 @@ def connected(reader: Reader, process: str) -> bool:
 
 
 def test_no_bot_is_refused_in_a_deploy_or_after_a_kill(tmp_path: Path) -> None:
-    with reading("connections.md", tmp_path) as reader:
+    with recipe("One connection", tmp_path) as reader:
         reader.type("python bots.py old")
         reader.wait(lambda: "old is ready" in reader.read("terminal") and connected(reader, "old"))
         reader.type("python bots.py new")
@@ -76,7 +88,7 @@ def test_no_bot_is_refused_in_a_deploy_or_after_a_kill(tmp_path: Path) -> None:
 
 
 def test_turns_do_not_fork_and_only_the_interrupted_step_is_repeated(tmp_path: Path) -> None:
-    with reading("agents.md", tmp_path) as reader:
+    with recipe("One owner", tmp_path) as reader:
         reader.type("python agent.py")
         answers = re.findall(r"after turn\d: (.*)", reader.type("ask.py trip turn2"))
         first, second = sorted(answers, key=len)
@@ -92,31 +104,14 @@ def test_turns_do_not_fork_and_only_the_interrupted_step_is_repeated(tmp_path: P
 
 
 def test_users_of_two_servers_see_each_line_once_while_the_room_moves(tmp_path: Path) -> None:
-    with reading("rooms.md", tmp_path) as reader:
+    with recipe("Rooms", tmp_path) as reader:
         reader.type("uvicorn rooms:app")
-        reader.type("Hello from Ada")
         reader.look("tail", lambda out: out.count("Hello") == 4)
         before = reader.read("ada.log")
         reader.type("kill -9")
-        reader.look("tail", lambda out: out.count("from Cleo") == 3)
-        assert {reader.read(f"{user}.log") for user in ("ada", "bob", "cleo")} == {
-            f"{before}Hello from Cleo\n"
-        }
+        reader.look("tail", lambda out: "from Cleo" in out)
+        logs = ("ada.log", "bob.log", "cleo.log")
+        reader.wait(lambda: all("from Cleo" in reader.read(log) for log in logs))
+        assert {reader.read(log) for log in logs} == {f"{before}Hello from Cleo\n"}
         assert len(owners(reader.read("rooms.log"))) >= 2
         reader.type("kill $ada")
-
-
-def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tmp_path: Path) -> None:
-    with reading("schedulers.md", tmp_path) as reader:
-        reader.type("quorate node")
-        reader.type("python reports.py")
-        reader.wait(lambda: len(owners(reader.read("reports.log"))) == 2)
-        reader.look("cat", lambda out: out.count("report") >= 3)
-        reader.type("kill $a")
-        reader.type("kill -STOP")
-        reader.wait(lambda: reader.read("b.log").count("Sending") >= 2)
-        reader.look("grep", lambda out: "has lost" in out)
-        sent = {name: re.findall(r"\[(.*?): INFO.*Sending", reader.read(name)) for name in ("a.log", "b.log")}
-        assert max(sent["a.log"]) < min(sent["b.log"])
-        reader.type("kill $a")
-        assert "Traceback" not in reader.read("a.log") + reader.read("b.log")
