@@ -126,10 +126,10 @@ class Node(ProcessNode):
     * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
       The default follows from `data_dir`. With a role, arguments that do not fit it are an error.
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
-      `docs/engines.md` for the others.
+      `docs/stores.md` for the others.
       `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.
     * `states`: where `Durable` classes keep their state, if not in the store: `"voters"` (on their disks), `"postgresql://db/app"`,
-      `"redis://cache"`, `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/state.md`.
+      `"redis://cache"`, `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/stores.md`.
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd, where nodes find each other in the store.
@@ -138,14 +138,14 @@ class Node(ProcessNode):
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons, 0 for none.
-    * `roles`, `zone`, `version`, `tags`: for placement (`docs/placement.md`) and `members()`: what the node is for, where it
+    * `roles`, `zone`, `version`, `tags`: for placement (`docs/deploy.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, a `Topology`,
-      or a function `allows(here, there)`. See `docs/links.md`.
+      or a function `allows(here, there)`. See `docs/deploy.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
-      when its session has expired (`docs/production.md`).
+      when its session has expired (`docs/deploy.md`).
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.

@@ -82,7 +82,7 @@ class RealSpec:
         elif workload.leaves == "fixed keys":
             raise ConfigError(
                 f"{self.workload} could take the data of an earlier run for errors: set its attribute `leaves` "
-                "(docs/attach.md#what-a-run-writes)"
+                "(docs/testing.md#what-a-run-writes)"
             )
         for name, value in (
             ("attachment", attachment),

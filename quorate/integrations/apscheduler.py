@@ -8,7 +8,7 @@
         ...
         await scheduler.close()
 
-`docs/schedulers.md` says which runs may be lost.
+`docs/integrations.md` says which runs may be lost.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
     async with quorate.Node(...) as node:
         quorate.integrations.otel.instrument(node)
 
-`docs/traces-and-logs.md` lists the spans. Between nodes, a trace is "call" or "cast", a W3C `traceparent` and a `tracestate`,
+`docs/integrations.md` lists the spans. Between nodes, a trace is "call" or "cast", a W3C `traceparent` and a `tracestate`,
 separated by spaces (https://www.w3.org/TR/trace-context/). The library's own traffic has none.
 """
 

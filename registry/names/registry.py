@@ -74,7 +74,7 @@ class Registry(Lookups):
     * `"strong"` (default): the name has one owner in the whole cluster, with a fence. A node without a majority cannot register.
     * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
 
-    `docs/registry.md` says what each operation promises. For `listed` and `contacts`, see `Replicator`.
+    `docs/names.md` says what each operation promises. For `listed` and `contacts`, see `Replicator`.
     """
 
     def __init__(

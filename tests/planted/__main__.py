@@ -1,12 +1,13 @@
 """Searches for a seed that finds each planted bug: `python -m tests.planted [--bug NAME] [--seeds 1..500] [--write]`.
 
-Prints the results; `--write` also writes docs/planted-bugs.md. The exit code is 1 if a bug survives, or if a seed is also
+Prints the results; `--write` also rewrites the table in README.md. The exit code is 1 if a bug survives, or if a seed is also
 invalid without the bug.
 
 For other tools, there are the commands `list`, `with` and `score`. Each has its own `--help`.
 """
 
 import argparse
+import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,8 +16,7 @@ from . import contest_commands
 from .bugs import BUGS, ELECTIONS
 from .campaign import MOST_SEEDS, Found, search_all
 
-TABLE = Path(__file__).resolve().parents[2] / "docs" / "planted-bugs.md"
-TEMPLATE = Path(__file__).with_name("page.md")
+TABLE = Path(__file__).with_name("README.md")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -47,8 +47,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def table(found: list[Found]) -> str:
-    """Return the text of docs/planted-bugs.md."""
-    rows = ["| bug | what it is | runs | found by | first seed | s |", "|---|---|---|---|---:|---:|"]
+    """Return the text of README.md, with a table of these results."""
+    rows = ["| bug | what it is | runs | found by |", "|---|---|---|---|"]
     for each in found:
         bug = BUGS[each.bug]
         runs = f"{bug.workload}, {bug.nodes} nodes, {bug.time_s:g} s, faults {bug.faults}"
@@ -56,13 +56,11 @@ def table(found: list[Found]) -> str:
             runs += f", preset {bug.preset}"
         if bug.workload == ELECTIONS:
             runs = f"elections of the pure Raft core, {bug.nodes} nodes"
-        seed = "**survives**" if each.seed is None else str(each.seed)
+        by = "**survives**" if each.seed is None else ", ".join(each.checkers)
         if not each.innocent:
-            seed += " (also invalid without it)"
-        rows.append(
-            f"| {each.bug} | {bug.what} | {runs} | {', '.join(each.checkers)} | {seed} | {each.wall_s:.1f} |"
-        )
-    return TEMPLATE.read_text().replace("{table}", "\n".join(rows))
+            by += " (also invalid without it)"
+        rows.append(f"| {each.bug} | {bug.what} | {runs} | {by} |")
+    return re.sub(r"\| bug \| what it is .*(?:\n\|.*)*", lambda _: "\n".join(rows), TABLE.read_text())
 
 
 def _line(found: Found) -> str:

@@ -1,4 +1,4 @@
-"""The contest: runs any command with a planted bug, and scores a tool on all bugs. docs/planted-bugs.md has the rules."""
+"""The contest: runs any command with a planted bug, and scores a tool on all bugs. README.md has the rules."""
 
 import os
 import random

@@ -37,18 +37,10 @@ def test_a_bug_that_no_seed_finds_survives_and_the_command_fails(capsys: pytest.
 
 def test_a_seed_that_is_invalid_without_the_bug_too_proves_nothing() -> None:
     rows = table([Found("lost-down", 7, 7, ("downs",), "a problem", 1.0, innocent=False)])
-    assert "7 (also invalid without it)" in rows
+    assert "downs (also invalid without it)" in rows
 
 
-def test_the_document_has_every_planted_bug_with_the_seed_that_finds_it() -> None:
-    rows = re.findall(r"^\| ([a-z-]+) \|.*\| (\d+) \| [\d.]+ \|$", TABLE.read_text(), re.MULTILINE)
-    assert [name for name, _ in rows] == list(BUGS)
-
-
-def test_the_document_is_what_the_command_writes_for_its_figures() -> None:
+def test_the_document_is_what_the_command_writes_when_every_bug_is_found() -> None:
     text = TABLE.read_text()
-    rows = re.findall(r"^\| ([a-z-]+) \|.*\| ([^|]+) \| (\d+) \| ([\d.]+) \|$", text, re.MULTILINE)
-    found = [
-        Found(name, int(seed), int(seed), (by,), wall_s=float(wall_s)) for name, by, seed, wall_s in rows
-    ]
-    assert table(found) == text
+    checkers = dict(re.findall(r"^\| ([a-z-]+) \|.*\| ([a-z, ]+) \|$", text, re.MULTILINE))
+    assert table([Found(name, 1, 1, (checkers[name],)) for name in BUGS]) == text

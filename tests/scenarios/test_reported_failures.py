@@ -1,4 +1,4 @@
-"""Failures that users of other systems have reported, as scenarios that must hold here. `docs/known-failures.md` lists them."""
+"""Failures that users of other systems have reported, as scenarios that must hold here. `README.md` lists them."""
 
 import asyncio
 import re
@@ -88,15 +88,14 @@ async def until_one_is_on(sim: Simulation, short: str) -> None:
 
 
 def test_every_test_that_the_table_of_known_failures_names_exists() -> None:
-    rows = [
-        row for row in (ROOT / "docs/known-failures.md").read_text().splitlines() if row.startswith("| [")
-    ]
+    here = ROOT / "tests/scenarios"
+    rows = [row for row in (here / "README.md").read_text().splitlines() if row.startswith("| [")]
     assert rows
     for row in rows:
-        named = re.findall(r"\[`(test_\w+)`\]\(\.\./([\w/.]+)\)", row)
+        named = re.findall(r"\[`(test_\w+)`\]\(([\w/.]+)\)", row)
         assert named, row
         for test, path in named:
-            assert f"def {test}(" in (ROOT / path).read_text(), row
+            assert f"def {test}(" in (here / path).read_text(), row
 
 
 # Names

@@ -1,4 +1,4 @@
-"""Failures that users of other registries have reported, for available names and groups. See `docs/known-failures.md`."""
+"""Failures that users of other registries have reported, for available names and groups. See `README.md`."""
 
 import asyncio
 from typing import Literal

@@ -1,1 +1,4 @@
-"""Foreign controls: workloads that run other systems under this harness, with known verdicts. See docs/controls.md."""
+"""Foreign controls: workloads that run other systems under this harness, with known verdicts.
+
+See tests/jepsen_like/real/controls/README.md.
+"""

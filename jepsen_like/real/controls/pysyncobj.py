@@ -2,7 +2,7 @@
 
 Clients write each key once, so no later write hides a loss. At the end, all keys are read through the log, since reads of
 the local copy are not meant to be current. Every reply but success counts as an unknown outcome, in favour of the library.
-`pysyncobj_node.py` is the program, and docs/controls.md explains the loss.
+`pysyncobj_node.py` is the program, and tests/jepsen_like/real/controls/README.md explains the loss.
 """
 
 import asyncio

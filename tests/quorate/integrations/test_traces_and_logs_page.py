@@ -1,4 +1,4 @@
-"""The programs of `docs/traces-and-logs.md` print what the page says."""
+"""The programs about logs in `docs/monitoring.md` print what the page says."""
 
 import asyncio
 import re
@@ -10,7 +10,8 @@ import pytest
 
 from tests.quorate.node_in_thread import free_port
 
-PAGE = (Path(__file__).parents[3] / "docs" / "traces-and-logs.md").read_text()
+MONITORING = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text()
+PAGE = MONITORING.split("\n## Logs\n")[1].split("\n## ")[0]
 PROGRAMS = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", PAGE, re.DOTALL)
 
 
@@ -19,7 +20,7 @@ def test_each_program_is_followed_by_its_output() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("program", "output"), PROGRAMS, ids=["logging", "structlog", "otel"])
+@pytest.mark.parametrize(("program", "output"), PROGRAMS, ids=["logging", "structlog"])
 def test_a_program_prints_what_the_page_says(program: str, output: str) -> None:
     port = str(asyncio.run(free_port()))
     command = [sys.executable, "-W", "error", "-c", program.replace("9101", port)]

@@ -130,7 +130,7 @@ def test_the_rules_and_the_board_use_only_metrics_that_exist() -> None:
 
 
 def test_the_page_names_exactly_the_metrics_that_exist() -> None:
-    page = (ROOT / "docs" / "monitoring.md").read_text()
+    page = (ROOT / "docs" / "monitoring.md").read_text().partition("\n## Logs\n")[0]
     assert {*re.findall(r"`(quorate_\w+)`", page)} == METRICS
 
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/controls.md, and fails unless each control is judged as that page says. It takes minutes.
+"""Runs the commands of README.md, and fails unless each control is judged as that page says. It takes minutes.
 
 python -m tests.jepsen_like.real.controls [CONTROL...]
 """
