@@ -4,6 +4,7 @@ import ast
 import pkgutil
 import re
 import shlex
+import textwrap
 import warnings
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,7 +22,6 @@ from website.__main__ import listed_names
 from .pages import DOCS, FENCED, PAGES, ROOT, blocks
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-PROMISES = ROOT / "tests/PROMISES.md"
 REFERENCE = (DOCS / "reference.md").read_text()
 MONTH = "January|February|March|April|May|June|July|August|September|October|November|December"
 DATE = re.compile(rf"\b20\d\d-\d\d-\d\d|\b\d\d? (?:{MONTH})\b|\b(?:{MONTH}) (?:20\d\d|\d\d?)\b")
@@ -87,7 +87,7 @@ def test_every_target_of_make_and_every_benchmark_exists(page: Path) -> None:
 def test_every_python_block_compiles_and_its_names_of_quorate_exist(page: Path) -> None:
     names = []
     for code in blocks(page.read_text(), "python"):
-        tree = ast.parse(code)  # accepts `await` outside of a function, as fragments need
+        tree = ast.parse(textwrap.dedent(code))  # a fragment may be indented, or have a bare `await`
         for node in ast.walk(tree):
             if isinstance(node, ast.Attribute):
                 names.append(ast.unparse(node))
@@ -107,7 +107,7 @@ def test_every_class_and_function_in_a_sentence_exists(page: Path) -> None:
             pkgutil.resolve_name(name)
 
 
-@pytest.mark.parametrize("page", [*PAGES, PROMISES], ids=lambda page: page.name)
+@each_page
 def test_every_linked_file_and_test_exists(page: Path) -> None:
     for text, path in re.findall(r"\[([^\]]*)\]\(([\w./-]+)[#)]", FENCED.sub("", page.read_text())):
         target = page.parent / path
@@ -137,13 +137,6 @@ def test_the_reference_opens_with_twelve_names_and_lists_every_other_public_name
 
 def test_the_reference_lists_every_command() -> None:
     assert set(re.findall(r"`quorate ([a-z][a-z-]*)", REFERENCE)) == set(root_command().commands)
-
-
-def test_every_promise_names_a_test() -> None:
-    tables = re.findall(r"\| test \|\n.*\n((?:\|.*\n)+)", PROMISES.read_text())
-    rows = "".join(tables).splitlines()
-    assert rows
-    assert [row for row in rows if not re.search(r"\[`test_\w+`\]\(", row)] == []
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,30 @@
+"""The schedulers of `integrations.md` work as printed, including their kills."""
+
+from pathlib import Path
+
+import pytest
+
+from .pages import DOCS
+from .reader import reading
+
+
+@pytest.mark.long
+def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tmp_path: Path) -> None:
+    page = tmp_path / "schedulers.md"
+    page.write_text((DOCS / "integrations.md").read_text().split("\n## Schedulers\n")[1].split("\n## ")[0])
+    with reading(str(page), tmp_path) as reader:
+
+        def sent(log: str) -> list[str]:
+            return [line.split(": ")[0] for line in reader.read(log).splitlines() if "Sending" in line]
+
+        reader.type("quorate node")
+        reader.type("python reports.py")
+        reader.wait(lambda: len({line.split()[-1] for line in reader.read("reports.log").splitlines()}) == 2)
+        reader.look("cat", lambda out: out.count("report") >= 3)
+        reader.type("kill $a")
+        reader.type("kill -STOP")
+        reader.wait(lambda: len(sent("b.log")) >= 2)
+        reader.look("grep", lambda out: "has lost" in out)
+        assert max(sent("a.log")) < min(sent("b.log"))
+        reader.type("kill $a")
+        assert "Traceback" not in reader.read("a.log") + reader.read("b.log")
