@@ -37,13 +37,6 @@ class Message:
 CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
 
 
-class _NoValue(KeyError, TypeError):
-    """A name without a value was used like a number or a list."""
-
-    def __str__(self) -> str:
-        return str(self.args[0])
-
-
 class Table(MutableMapping[Any, Any]):
     """Rows by key. A key is anything that can be a name; 1, 1.0 and True are different keys.
 
@@ -110,12 +103,12 @@ class Table(MutableMapping[Any, Any]):
         name = repr(self._name.decode())
         if self:
             raise TypeError(f"state[{name}] is a table, so it cannot be used like a number or a list")
-        raise _NoValue(
+        raise TypeError(
             f"state[{name}] has no value yet: assign one first, or read it with state.get({name}, default)"
         )
 
     __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = _not_a_value
-    __lt__ = __le__ = __gt__ = __ge__ = _not_a_value
+    __lt__ = __le__ = __gt__ = __ge__ = append = extend = _not_a_value
 
     def _rows(self) -> dict[bytes, bytes]:
         return self._state._tables.get(self._name, {})

@@ -99,7 +99,7 @@ class Shelf(quorate.Durable):
     def count(self):
         try:
             self.state["n"] += 1
-        except KeyError as error:
+        except TypeError as error:
             return str(error)
 
     def where(self):
