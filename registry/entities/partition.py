@@ -440,6 +440,10 @@ class Partition(Singleton[Left]):
                 await sleep(self.around.clock, RETRY_S)
         self._open = True
         self._take_unbegun()
+        self.clear_deleted()
+
+    def clear_deleted(self) -> None:
+        """Begin to remove the empty records, unless a state may still be missing."""
         if empty := self.checkpoints.empty():
             self.around.task(self._clear(empty))
 

@@ -69,6 +69,7 @@ class Directory:
         self.tally = Tally()
         self.members: dict[str, Member] = {}
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
+        self.left_at: dict[str, float] = {}  # when this node last saw each of them lose its session
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
         self.timeline = Timeline(store, clock, self.wants, self.members)
         self.version = 0  # rises with each change of the records
@@ -293,6 +294,8 @@ class Directory:
         _set(self.members, node, now)
         if now is not None:
             self.hosts[node] = now.host
+        else:
+            self.left_at[node] = self._clock.monotonic()
         if self._listener is None:
             return
         self.timeline.on_member(node, before, now)

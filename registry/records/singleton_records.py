@@ -5,7 +5,7 @@ is encoded separately. Decoders ignore unknown fields at the end, so that a late
 nodes of this version are running.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
@@ -119,7 +119,7 @@ class History:
     `fence` is the last ownership. `node` is where it ran, or None if it has ended and left nothing there. In
     the store, a `fence` of 0 stands for the revision of the record itself, which is written together with the
     owner's record. `missing` has at most `MISSING_LIMIT` members, the latest ones; `forgotten` is the last
-    fence that was dropped from it.
+    fence that was dropped from it, or has expired.
     """
 
     fence: int = 0
@@ -144,6 +144,10 @@ class History:
         """The history after an owner has received the states of these ownerships."""
         return replace(self, missing=tuple([one for one in self.missing if one.fence not in fences]))
 
+    def expired(self, fences: Collection[int]) -> "History":
+        """The history after an owner has given up the states of these ownerships. Their nodes will set them aside."""
+        return replace(self.without(fences), forgotten=max(self.forgotten, *fences))
+
     def lacks(self, fence: int) -> bool:
         """Whether no later owner has received the state that this ownership left."""
         return (self.node is not None and fence == self.fence) or any(
@@ -151,7 +155,7 @@ class History:
         )
 
     def knows(self, fence: int) -> bool:
-        """Whether `lacks` can tell. It cannot if this ownership ended too many owners ago."""
+        """Whether `lacks` can tell. It cannot if this state or a later one was forgotten."""
         return fence > self.forgotten or self.lacks(fence)
 
 

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import islice
+from math import inf
 from typing import Any
 
 from quorate.consensus import Store, StoreError
@@ -90,6 +91,10 @@ class HostContext:
         """Ownerships, by name and fence, whose states are being saved or parked, although their processes may be gone."""
         self.moved: set[bytes] = set()
         """Names of singletons that have moved away from here."""
+        self.holders: dict[str, None] = {}
+        """The nodes on which singletons that run here may have left states, until these expire."""
+        self.session_since = inf
+        """When this node got its present session."""
         self.groups = TxnGroups(store, self.clock, transport.task)
         self.stores = Stores(store, self.groups, self.clock, transport.task, states)
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
@@ -158,6 +163,12 @@ class HostContext:
             self.bulk.send(to, name, item)
         else:
             self.transport.send(to, name, item)
+
+    def away_s(self, node: str) -> float:
+        """For how long a node has been no member. Only this node's present session counts, so an outage of the store does not."""
+        if node in self.directory.members:
+            return 0.0
+        return max(0.0, self.now() - max(self.session_since, self.directory.left_at.get(node, -inf)))
 
     def left_nothing(self, state: Missing) -> bool:
         """Whether a state that the store lists as missing certainly does not exist, because its node has none."""

@@ -9,7 +9,10 @@ the present owner:
 - While it runs, the nodes offer what they have. It passes that to the singleton's `reconcile`, or restarts
   with it.
 
-Owners remove from the list what they have received. Then the node deletes its copy.
+Owners remove from the list what they have received. Then the node deletes its copy. If a node stays away for `EXPIRY_S`, they give
+up its states. Should it return, it sets them aside.
+
+Only the owners of a class that defines `hand_over` ask before they start. They ask all nodes concurrently.
 
 An owner that begins with a state that is too large for the store parks it first, as the interim state of its own ownership. If it
 dies, that is what it has left. Its node offers it only if the list shows that no checkpoint of that ownership has followed.
@@ -23,7 +26,8 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.consensus import Put, StoreError, unchanged
-from quorate.core import DecodeError, NoProcess, Pid, Request, Subject, timeout
+from quorate.core import DecodeError, NoProcess, Pid, Request, Subject, sleep, timeout
+from quorate.registry.entities.partition import Partition
 from quorate.registry.entities.singleton import Parked
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
@@ -60,10 +64,13 @@ log = logging.getLogger("quorate.registry")
 AWAY_S, BACK_S = 20.0, 1.0
 FIRST_DELAY_S, MAX_DELAY_S = 1.0, 60.0
 LINK_S = 1.0  # for a link that has to be made first, before the end of its session proves that a node is dead
+JUST_LEFT_S = 2.0  # a node that has been away for longer is dialled too, but a start does not wait for that
+EXPIRY_S = 600.0  # for which a node may be away, before the states that it may have are given up
 MAX_WAIT_S = 1.0  # between two requests for a state. The link may be lost meanwhile
 REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because `reconcile` raises
 FETCHES_LIMIT = 5  # how often a node asks for a singleton whose state it cannot send
 OVERLAP = "both this state and that of the owner contain an earlier one, and it is not known what they have in common"
+FORGOTTEN = "it has expired, or the singleton has had too many owners since"
 AT_ONCE = 25  # names checked in one turn of the loop
 UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most, because some owners may be busy for hours
@@ -96,24 +103,43 @@ async def first_state(
         return state, transfer if any(one.fence == transfer.fence for one in missing) else None
     found, runner.found = runner.found, None
     checkpoint = decode_checkpoint(host.codec, item) if item is not None else None
-    silent = set()  # nodes that did not answer are not asked for older states either
-    for one in reversed(missing):
-        if checkpoint is not None and one.fence < checkpoint.fence:
-            break
-        if found is not None and found.fence == one.fence:
-            instance.began = found.began if isinstance(found, StateTransfer) else None
-            return host.decode_state(found.state), found
-        if one.node in silent:
-            continue
-        try:
-            offer = await _ask(runner, instance, one)
-        except TimeoutError:
-            silent.add(one.node)
-            continue
-        if offer is not None and not _must_merge(runner, offer, one):
-            return host.decode_state(offer.state), offer
+    newer = [one for one in reversed(missing) if checkpoint is None or one.fence >= checkpoint.fence]
+    if found is not None and all(one.fence != found.fence for one in newer):
+        found = None
+    wanted = [one for one in newer if found is None or one.fence > found.fence] if runner.parks() else []
+    if (offer := await _newest_offer(runner, instance, wanted)) is not None:
+        return host.decode_state(offer.state), offer
+    if found is not None:
+        instance.began = found.began if isinstance(found, StateTransfer) else None
+        return host.decode_state(found.state), found
     instance.began = revision_of(item)
     return None if checkpoint is None else host.decode_state(checkpoint.data), None
+
+
+async def _newest_offer(
+    runner: RunnerBase, instance: Instance, wanted: list[Missing]
+) -> ParkedStateOffer | None:
+    """Ask all holders concurrently, and return the newest state that the owner can begin with. `wanted` has the newest first."""
+
+    async def ask(node: str) -> ParkedStateOffer | None:
+        with suppress(TimeoutError):  # a node that does not reply is not asked for older states either
+            for one in wanted:
+                offer = await _ask(runner, instance, one) if one.node == node else None
+                if offer is not None and not _must_merge(runner, offer, one):
+                    return offer
+        return None
+
+    host = runner.host
+    wanted = [one for one in wanted if not host.left_nothing(one) and not is_gone(host, one.node)]
+    asking = {node: host.transport.task(ask(node)) for node in dict.fromkeys(one.node for one in wanted)}
+    try:
+        for one in wanted:
+            if (offer := await asking[one.node]) is not None and offer.fence == one.fence:
+                return offer
+        return None
+    finally:
+        for task in asking.values():
+            task.cancel()
 
 
 def _must_merge(runner: RunnerBase, offer: ParkedStateOffer, missing: Missing) -> bool:
@@ -148,7 +174,7 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
     answer: asyncio.Future[ParkedStateOffer | None] = asyncio.get_running_loop().create_future()
     no_link: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     instance.asked[missing.fence] = answer
-    began, wait_s = clock.monotonic(), RETRY_S
+    began, wait_s, just_left = clock.monotonic(), RETRY_S, host.away_s(missing.node) < JUST_LEFT_S
 
     def limit() -> float:
         """A large state may take longer, while its parts keep arriving."""
@@ -163,8 +189,8 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
         if there is not None and reachable:
             runner.send(there, ParkedStateRequest(host.pid, missing.fence))
             if not host.transport.linked(there):  # if the dial is refused or takes long, the node is dead
-                instance.dialling = there, no_link
-                reachable = not no_link.done() and clock.monotonic() < began + LINK_S
+                instance.dialling[there] = no_link
+                reachable = just_left and not no_link.done() and clock.monotonic() < began + LINK_S
         if not reachable and member is None and not await host.has_session(missing.node):
             return answer.result() if answer.done() else None
         try:
@@ -188,9 +214,8 @@ async def _ask(runner: RunnerBase, instance: Instance, missing: Missing) -> Park
 
 def host_down(runner: RunnerBase, host: Pid) -> None:
     """There is no link to this host. If nothing listens there, a request need not wait for one any longer."""
-    if runner.instance is not None and runner.instance.dialling is not None:
-        dialled, no_link = runner.instance.dialling
-        problem = runner.host.node.link_problem(host.node) if dialled == host else None
+    if runner.instance is not None and (no_link := runner.instance.dialling.get(host)) is not None:
+        problem = runner.host.node.link_problem(host.node)
         if problem is not None and problem.refused and not no_link.done():
             no_link.set_result(None)
 
@@ -208,7 +233,7 @@ def answered(runner: RunnerBase, fence: int, offer: ParkedStateOffer | None) -> 
 def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
     """Another node offers the state of an earlier ownership. An offer that is ignored here will be repeated."""
     instance = runner.instance
-    if instance is None or instance.fence <= offer.fence:
+    if instance is None or instance.fence <= offer.fence or offer.fence in instance.expired:
         return
     if instance.pid is None or not runner.machine.started:
         answered(runner, offer.fence, offer)
@@ -257,6 +282,42 @@ def offered(runner: RunnerBase, offer: ParkedStateOffer) -> None:
     runner.host.kernel.request(
         instance.pid, Request(RECONCILE, (parked,), {}, Reconciled(runner, instance, offer))
     )
+
+
+def is_gone(host: HostContext, node: str) -> bool:
+    """Whether a node has been away for so long that the states on it expire."""
+    return host.away_s(node) >= EXPIRY_S
+
+
+def expire(runner: RunnerBase) -> None:
+    """Give up the missing states whose nodes are gone. The host calls this again when one of the other nodes is."""
+    host, instance = runner.host, runner.instance
+    if instance is None or not runner.machine.started:
+        return
+    history, before = runner.records.history(), instance.expired
+    for one in history.missing:
+        if not is_gone(host, one.node):
+            host.holders[one.node] = None
+        elif not instance.has(one.fence, history) and one.fence not in before:
+            instance.expired += (one.fence,)
+            if runner.parks():
+                runner.report(
+                    f"{one.node} has been away for {EXPIRY_S:g} s, so any state that %s left there has expired; if that node "
+                    "returns, it sets the state aside"
+                )
+    if instance.expired != before:
+        runner.later(_record_expired(runner, instance))
+
+
+async def _record_expired(runner: RunnerBase, instance: Instance) -> None:
+    while runner.is_current(instance) and not instance.over and runner.gate(instance)():
+        if not any(map(runner.records.history().lacks, instance.expired)):
+            if isinstance(instance.server, Partition):
+                instance.server.clear_deleted()
+            return
+        with suppress(StoreError):
+            await runner.records.record_expired(instance)
+        await sleep(runner.host.clock, RETRY_S)
 
 
 def _must_wait(runner: RunnerBase, instance: Instance, offer: ParkedStateOffer, nodes: list[str]) -> bool:
@@ -467,7 +528,7 @@ class Offers:
             if parked.fence > history.fence:
                 remains = True  # this node's copy of the store is behind
             elif not history.knows(parked.fence):
-                host.transport.task(self._set_aside(parked, "it has had too many owners since"))
+                host.transport.task(self._set_aside(parked, FORGOTTEN))
             elif not history.lacks(parked.fence) or _is_obsolete(parked, history):
                 self._refusals.pop((name, parked.fence), None)
                 host.parking.remove(name, parked.fence)

@@ -7,6 +7,7 @@ when they are needed, passes events to them, and offers parked states to the pre
 from collections import OrderedDict
 from collections.abc import Callable
 from itertools import islice
+from math import inf
 from typing import Any
 
 from quorate.consensus import Store
@@ -29,7 +30,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.port import StateStore
 
 from .context import HostConfig, HostContext
-from .earlier_states import Offers
+from .earlier_states import Offers, expire, is_gone
 from .ownership_machine import Phase
 from .runner import SingletonRunner
 from .runner_base import WRITE_AGAIN_S
@@ -159,6 +160,7 @@ class Host(HostContext):
     def session_changed(self, session: int, opened: bool) -> None:
         """This node has a session, or has lost it. In that case the gates are closed already, so this is not urgent."""
         self._session = session if opened else 0
+        self.session_since = self.now() if opened else inf
 
         def send_message(runner: SingletonRunner) -> None:
             self.transport.submit(runner.session_opened if opened else runner.session_lost, session)
@@ -203,6 +205,10 @@ class Host(HostContext):
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""
         self._check_waiting(WAITING_AT_A_TICK)
         self.offers.tick()
+        if gone := [node for node in self.holders if is_gone(self, node)]:
+            for node in gone:
+                del self.holders[node]
+            self._backlog.add(lambda runner: self.transport.submit(expire, runner), self.runners.values())
         if self.parking.is_behind and self.now() >= self._write_again_at:
             self._write_again_at = self.now() + WRITE_AGAIN_S
             self.transport.task(self.parking.retry())

@@ -31,6 +31,7 @@ class Instance(HeldProcess):
         "dialling",
         "dropped",
         "encoded",
+        "expired",
         "fence",
         "given_up",
         "handed",
@@ -76,8 +77,9 @@ class Instance(HeldProcess):
         self.saving: bytes | None = None
         # Before it starts: pending requests for earlier states, by fence.
         self.asked: dict[int, asyncio.Future[ParkedStateOffer | None]] = {}
-        # While such a request waits for a link: its host, and a future that is done if the dial is refused.
-        self.dialling: tuple[Pid, asyncio.Future[None]] | None = None
+        # By host, while such a request waits for a link: a future that is done if the dial is refused.
+        self.dialling: dict[Pid, asyncio.Future[None]] = {}
+        self.expired: tuple[int, ...] = ()  # fences of earlier ownerships whose states it has given up
         self.holds: dict[int, None] = {}  # fences of earlier ownerships whose states it contains
         # What this owner has in common with a later one that also has them, until the store certainly knows that this one does.
         self.shared: bytes | None = None

@@ -227,14 +227,14 @@ class OwnerStore:
         """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately.
 
         Returns False if that is not possible, because the singleton has an owner or a later state, or because this state is too
-        large or was interrupted. Raises `DecodeError`.
+        large, was interrupted or has expired. Raises `DecodeError`.
         """
         checkpoint = self.checkpoint()
         ended = self.history().ended(revision_of(checkpoint))
         latest = max([one.fence for one in ended.missing], default=0)
         if checkpoint is not None:
             latest = max(latest, decode_checkpoint(self._codec, checkpoint).fence)
-        if latest != parked.fence or len(parked.data) > CHECKPOINT_BYTES:
+        if latest != parked.fence or not ended.lacks(latest) or len(parked.data) > CHECKPOINT_BYTES:
             return False
         if parked.interrupted or parked.revision != revision_of(checkpoint):
             return False
@@ -265,6 +265,14 @@ class OwnerStore:
                 instance.shared = None
             if result.succeeded and len(then) > 1:
                 instance.checkpoint, instance.in_doubt = result.results[1], None
+
+    async def record_expired(self, instance: Instance) -> None:
+        """Record which states the owner has given up. Nothing happens if the history or the owner changes meanwhile."""
+        async with instance.writing():
+            put = self._put_history(self.history().expired(instance.expired), instance.fence, self._me.node)
+            await self._groups.txn(
+                instance.own.session, [self._owned(instance.fence), *self._as_known()], [put]
+            )
 
     async def save(self, instance: Instance, term: object, data: bytes) -> None:
         """Make `data` the checkpoint. Raises `ClaimLost`."""

@@ -25,7 +25,7 @@ from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, STEADY_
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import ENTITY, MESSAGE, Call, unpack_content
 
-from .earlier_states import first_state
+from .earlier_states import expire, first_state
 from .instance import Instance, held_by
 from .ownership_machine import Phase
 from .runner_base import Handled, RunnerBase
@@ -192,6 +192,7 @@ def _started(runner: RunnerBase, instance: Instance) -> None:
     if runner.machine.phase is Phase.RUNNING:
         instance.go_on()
     runner.perform(runner.machine.process_started(instance.fence, host.now()))
+    expire(runner)
     host.ownership_changed()
 
 

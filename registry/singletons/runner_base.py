@@ -214,6 +214,8 @@ class RunnerBase:
         """
         if self.records.awaits_state(instance):
             return False
+        if isinstance(instance.server, Partition) and not self.parks() and encoded == self.encode_handed({}):
+            return False
         parked = replace(self.parked_state(instance, encoded), interrupted=interrupted)
         if interrupted and instance.server is not None and not instance.server._quorate_reconciles:
             if parked.data != parked.checkpoint:
@@ -275,7 +277,13 @@ class RunnerBase:
 
     def may_lack(self) -> bool:
         """Whether an earlier owner may have left a state that no later one has received."""
-        return any(not self.host.left_nothing(one) for one in self.records.history().missing)
+        return self.parks() and not all(map(self.host.left_nothing, self.records.history().missing))
+
+    def parks(self) -> bool:
+        """Whether its owners may leave states: the class of the singleton, or of the entities, defines `hand_over`."""
+        want = self.host.directory.wants.get(self.name)
+        kind = None if want is None else self.host.runnable(want.kind)
+        return kind is None or kind._quorate_hands_over
 
     # Services for the singleton
 
