@@ -1,5 +1,9 @@
 """A replicated coordination store: keys, transactions, sessions and watches, and the engines that provide it."""
 
+import sys as _sys
+
+from quorate import aliases as _aliases
+
 from .engines.client.protocol import MESSAGE_LIMIT_BYTES
 from .engines.member.store import MemberStore
 from .engines.memory.store import MemoryBackend, MemoryStore
@@ -101,3 +105,5 @@ __all__ = [
     "session_alive",
     "unchanged",
 ]
+
+_aliases.install_in_consensus(_sys.modules[__name__])

@@ -1,7 +1,12 @@
 """Processes, supervision, nodes and the links between them, with the ports for time, network and disk.
 
-This module exports everything in `core/` that other folders use. `quorate.core` imports no other part of Quorate.
+This module exports everything in `core/` that other folders use. `quorate.core` imports no other part of Quorate,
+except for its old names.
 """
+
+import sys as _sys
+
+from quorate import aliases as _aliases
 
 from .admin.client import AdminClient
 from .authentication.cookie import read_cookie, resolve_cookie
@@ -304,3 +309,5 @@ __all__ = [
     "timeout",
     "unpack",
 ]
+
+_aliases.install_in_core(_sys.modules[__name__])

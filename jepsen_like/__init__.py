@@ -14,6 +14,7 @@ operations of clients and their results, in Jepsen's format.
 
 import sys
 
+import quorate
 from quorate.aliases import install_in_harness
 
 from .checkers import (
@@ -123,3 +124,6 @@ __all__ = [
 ]
 
 install_in_harness(sys.modules[__name__])
+
+# `goals.declared` finds `quorate.sometimes(...)` in a source without running any code, so the name has to be loaded.
+_ = quorate.always, quorate.reachable, quorate.sometimes

@@ -6,189 +6,182 @@
 
 This module exports what most programs need. For the rest, see `quorate.core`, `quorate.hashing`, `quorate.consensus`,
 `quorate.registry` and `quorate.jepsen_like`.
+
+Each name is loaded at its first use, so `import quorate` alone takes almost no time.
 """
 
+import importlib as _importlib
 from typing import TYPE_CHECKING
 
-from quorate.consensus import (
-    Cached,
-    DataDirInUse,
-    DiskFailed,
-    LogCorrupt,
-    NewerFormat,
-    NoQuorum,
-    OutcomeUnknown,
-    Overloaded,
-    SessionLost,
-    StoreError,
-    StoreStopped,
-    Timing,
-    WrongDataDir,
-)
-from quorate.core import (
-    EVENT_TIMEOUT,
-    STATE_TIMEOUT,
-    TLS,
-    Application,
-    ApplicationFailed,
-    Busy,
-    CallCycle,
-    CalleeExited,
-    CallerError,
-    CallError,
-    CallTimeout,
-    ChildCounts,
-    ChildExists,
-    ChildInfo,
-    ChildRunning,
-    ChildSpec,
-    ChildStartFailed,
-    ConfigError,
-    CookieError,
-    CookieMismatch,
-    DataDirError,
-    DecodeError,
-    Down,
-    DynamicSupervisor,
-    EncodeError,
-    EventHandler,
-    Events,
-    Exit,
-    ExitSignal,
-    Exports,
-    From,
-    GenEvent,
-    GenServer,
-    GenStatem,
-    HandlerExists,
-    HandlerGone,
-    HandlerRef,
-    LaneStats,
-    LinkConfig,
-    LinkError,
-    LinkStats,
-    LocalNameTaken,
-    LogFilter,
-    MailboxFull,
-    MailboxLimit,
-    MessageTimer,
-    MonitorRef,
-    NameInUse,
-    NodeDown,
-    NodeLost,
-    NodeResults,
-    NodeUp,
-    NoHandler,
-    NoProcess,
-    NoSuchChild,
-    NotCallable,
-    NotConnected,
-    Partitions,
-    PartitionSupervisor,
-    Pid,
-    Process,
-    ProcessConfig,
-    QuorateError,
-    Rate,
-    Ref,
-    RemoteError,
-    RemoteName,
-    ResultLost,
-    Results,
-    Runtime,
-    ServerStatus,
-    Statistics,
-    Supervisor,
-    SupervisorError,
-    Sys,
-    Task,
-    Tasks,
-    TLSMismatch,
-    TooLarge,
-    TooManyChildren,
-    TooManyProcesses,
-    TraceEvent,
-    VersionMismatch,
-    child,
-    log_fields,
-    raises,
-    reentrant,
-    register_type,
-)
-from quorate.core.goals import always, reachable, sometimes
-from quorate.hashing import Ring
-from quorate.registry import (
-    Change,
-    Changes,
-    Claim,
-    ClaimLost,
-    ClaimRegained,
-    ConflictLost,
-    DoesNotStart,
-    DrainReport,
-    Durable,
-    Entry,
-    Fence,
-    GroupMember,
-    Groups,
-    Missed,
-    Name,
-    NameRef,
-    Namespace,
-    NameTaken,
-    NotASingleton,
-    NotLocal,
-    OwnerExited,
-    OwnerTimeout,
-    OwnerUnreachable,
-    Page,
-    Parked,
-    Registered,
-    Registry,
-    RegistryError,
-    Singleton,
-    SingletonConflict,
-    SingletonError,
-    Singletons,
-    StaleFence,
-    StateStore,
-    StateUnavailable,
-    StoredState,
-    Subscriber,
-    Table,
-    Topic,
-    Versioned,
-    Where,
-    cron,
-    every,
-    factory,
-    idempotent,
-    only_one,
-)
-
 from . import aliases as _aliases
-from .client import SyncClient, SyncRef, connect
-from .loop import run
-from .members import Member
-from .monitoring.checks import health, notify_systemd
-from .monitoring.health import Health
-from .monitoring.vitals import Vitals
-from .node import Node
-from .presets import Preset
-from .topology import NodeInfo, Topology
 
 if TYPE_CHECKING:
+    from quorate.consensus import (
+        Cached,
+        DataDirInUse,
+        DiskFailed,
+        LogCorrupt,
+        NewerFormat,
+        NoQuorum,
+        OutcomeUnknown,
+        Overloaded,
+        SessionLost,
+        StoreError,
+        StoreStopped,
+        Timing,
+        WrongDataDir,
+    )
+    from quorate.core import (
+        EVENT_TIMEOUT,
+        STATE_TIMEOUT,
+        TLS,
+        Application,
+        ApplicationFailed,
+        Busy,
+        CallCycle,
+        CalleeExited,
+        CallerError,
+        CallError,
+        CallTimeout,
+        ChildCounts,
+        ChildExists,
+        ChildInfo,
+        ChildRunning,
+        ChildSpec,
+        ChildStartFailed,
+        ConfigError,
+        CookieError,
+        CookieMismatch,
+        DataDirError,
+        DecodeError,
+        Down,
+        DynamicSupervisor,
+        EncodeError,
+        EventHandler,
+        Events,
+        Exit,
+        ExitSignal,
+        Exports,
+        From,
+        GenEvent,
+        GenServer,
+        GenStatem,
+        HandlerExists,
+        HandlerGone,
+        HandlerRef,
+        LaneStats,
+        LinkConfig,
+        LinkError,
+        LinkStats,
+        LocalNameTaken,
+        LogFilter,
+        MailboxFull,
+        MailboxLimit,
+        MessageTimer,
+        MonitorRef,
+        NameInUse,
+        NodeDown,
+        NodeLost,
+        NodeResults,
+        NodeUp,
+        NoHandler,
+        NoProcess,
+        NoSuchChild,
+        NotCallable,
+        NotConnected,
+        Partitions,
+        PartitionSupervisor,
+        Pid,
+        Process,
+        ProcessConfig,
+        QuorateError,
+        Rate,
+        Ref,
+        RemoteError,
+        RemoteName,
+        ResultLost,
+        Results,
+        Runtime,
+        ServerStatus,
+        Statistics,
+        Supervisor,
+        SupervisorError,
+        Sys,
+        Task,
+        Tasks,
+        TLSMismatch,
+        TooLarge,
+        TooManyChildren,
+        TooManyProcesses,
+        TraceEvent,
+        VersionMismatch,
+        child,
+        log_fields,
+        raises,
+        reentrant,
+        register_type,
+    )
+    from quorate.core.goals import always, reachable, sometimes
+    from quorate.hashing import Ring
     from quorate.jepsen_like.testing.decorator import sim_test
-else:
+    from quorate.registry import (
+        Change,
+        Changes,
+        Claim,
+        ClaimLost,
+        ClaimRegained,
+        ConflictLost,
+        DoesNotStart,
+        DrainReport,
+        Durable,
+        Entry,
+        Fence,
+        GroupMember,
+        Groups,
+        Missed,
+        Name,
+        NameRef,
+        Namespace,
+        NameTaken,
+        NotASingleton,
+        NotLocal,
+        OwnerExited,
+        OwnerTimeout,
+        OwnerUnreachable,
+        Page,
+        Parked,
+        Registered,
+        Registry,
+        RegistryError,
+        Singleton,
+        SingletonConflict,
+        SingletonError,
+        Singletons,
+        StaleFence,
+        StateStore,
+        StateUnavailable,
+        StoredState,
+        Subscriber,
+        Table,
+        Topic,
+        Versioned,
+        Where,
+        cron,
+        every,
+        factory,
+        idempotent,
+        only_one,
+    )
 
-    def __getattr__(name: str) -> object:
-        """Load the harness only when a test asks for `sim_test`."""
-        if name != "sim_test":
-            raise AttributeError(f"module 'quorate' has no attribute {name!r}")
-        from quorate.jepsen_like.testing.decorator import sim_test
-
-        return sim_test
-
+    from .client import SyncClient, SyncRef, connect
+    from .loop import run
+    from .members import Member
+    from .monitoring.checks import health, notify_systemd
+    from .monitoring.health import Health
+    from .monitoring.vitals import Vitals
+    from .node import Node
+    from .presets import Preset
+    from .topology import NodeInfo, Topology
 
 __version__ = "0.1.0"
 
@@ -360,4 +353,71 @@ __all__ = [
     "sometimes",
 ]
 
-_aliases.install()
+# The modules that have these names, each after those that it imports. They are always loaded in this order, so threads
+# that use their first names concurrently cannot deadlock on the locks of the import system.
+_HOMES = (
+    "core",
+    "core.goals",
+    "hashing",
+    "consensus",
+    "registry",
+    "presets",
+    "topology",
+    "members",
+    "monitoring.health",
+    "monitoring.vitals",
+    "node",
+    "monitoring.checks",
+    "loop",
+    "client",
+)
+# Submodules that need no import of their own. Those that are no home are loaded with all homes.
+_SUBMODULES = (
+    "client",
+    "cluster_store",
+    "consensus",
+    "core",
+    "hashing",
+    "loop",
+    "members",
+    "monitoring",
+    "node",
+    "operations",
+    "outage",
+    "presets",
+    "registry",
+    "rejoining",
+    "topology",
+    "watchdog",
+)
+
+if not TYPE_CHECKING:  # with these, type checkers would accept any misspelt name
+
+    def __getattr__(name: str) -> object:
+        if name == "sim_test":
+            _load("Node")
+            value = _importlib.import_module("quorate.jepsen_like.testing.decorator").sim_test
+        elif name in __all__ or name in _SUBMODULES:
+            value = _load(name)
+        else:
+            raise AttributeError(f"module 'quorate' has no attribute {name!r}")
+        globals()[name] = value
+        return value
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_CURRENT, *_SUBMODULES})
+
+
+def _load(name: str) -> object:
+    """Import the homes up to the one that has a name or is a submodule."""
+    for home in _HOMES:
+        module = _importlib.import_module(f"quorate.{home}")
+        if home == name:
+            return module
+        if name not in _SUBMODULES and name in vars(module):
+            return getattr(module, name)
+    return _importlib.import_module(f"quorate.{name}")
+
+
+_CURRENT = tuple(__all__)  # without the deprecated names, which the next line adds
+_aliases.install_in_root()

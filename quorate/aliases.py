@@ -2,30 +2,31 @@
 
 Each one warns with a `DeprecationWarning` that names its replacement and points at the caller's line. None is ever removed.
 
-The rest of the library knows only today's names. `quorate/__init__.py` calls `install`, which adds the old ones from
-outside, and the harness calls `install_in_harness` when it is imported. Type checkers and the reference do not see them.
-To rename something public, add a line to one of these two functions, and a use to `tests/quorate/test_aliases.py`.
+The rest of the library knows only today's names. The last line of a package's `__init__.py` calls its `install_in_...`,
+which adds the old ones from outside. So they are there however a name is reached. Type checkers and the reference do not
+see them. To rename something public, add a line to the function of its package, and a use to
+`tests/quorate/test_aliases.py`.
+
+`import quorate` loads this module, so at its top it imports no package of Quorate, and nothing slow.
 """
 
-import asyncio
+from __future__ import annotations
+
 import contextlib
 import dis
 import functools
 import inspect
-import ssl
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from quorate import consensus, core, registry
-from quorate.consensus.storage import datadir
-from quorate.core.admin.server import AdminServer
-from quorate.core.authentication.tls import checked_tls
-from quorate.core.runtime.ports import ServerTLS
-from quorate.core.scheduling.call_context import current_sender
-from quorate.core.servers.server_cell import ServerCell
+if TYPE_CHECKING:
+    import ssl
+
+    from quorate import consensus, core  # noqa: TC004 (`install_in_core` and `install_in_consensus` set them)
+    from quorate.core.runtime.ports import ServerTLS
 
 Function = Callable[..., Any]
 Keywords = dict[str, Any]
@@ -35,15 +36,33 @@ _MISSING: Any = object()
 _IMPORTING = ("IMPORT_NAME", "IMPORT_STAR", "CALL_INTRINSIC_1")  # the last is `import *` since Python 3.12
 
 
-def install() -> None:
-    """Add the old names to everything but the harness."""
-    for package in ("quorate", "quorate.core"):
-        _exported(package, "Reply", core.CallerError, "CallerError")
+def install_in_root() -> None:
+    """Add the old names to `quorate` itself."""
+    _exported_later("quorate", "Reply", lambda: sys.modules["quorate"].CallerError, "CallerError")
+
+
+def install_in_core(package: Any) -> None:
+    """Add the old names to `quorate.core`."""
+    globals()["core"] = package
+    _exported("quorate.core", "Reply", core.CallerError, "CallerError")
     _install_servers()
     _install_settings()
     _install_nodes()
     _install_helpers()
+
+
+def install_in_consensus(package: Any) -> None:
+    """Add the old names to `quorate.consensus`."""
+    globals()["consensus"] = package
     _install_stores()
+
+
+def install_in_registry(registry: Any) -> None:
+    """Add the old names to `quorate.registry`."""
+    _keywords(registry.Registry, "register", lost="on_lost")
+    for kind in (registry.Registry, registry.Singletons):
+        _port(kind, "__init__", "store", _store)
+    _port(registry.Singletons, "__init__", "disk", _disk)
 
 
 def install_in_harness(harness: Any) -> None:
@@ -81,7 +100,6 @@ def _install_servers() -> None:
             caller.reply(value)  # as the method itself does; a wrapper would cost each reply a call
 
     _set(core.GenServer, "reply", reply)
-    _keywords(registry.Registry, "register", lost="on_lost")
     _member(core.ProcessControl, "post", "submit")
     for method in ("run", "post"):
         _keywords(core.ProcessControl, method, beside="concurrent")
@@ -117,6 +135,8 @@ def _install_settings() -> None:
 
 
 def _install_nodes() -> None:
+    from quorate.core.admin.server import AdminServer
+
     node = core.ProcessNode
     _exported("quorate.core", "Node", node, "ProcessNode")
     _member(node, "outward", "describe_process")
@@ -165,19 +185,17 @@ def _install_stores() -> None:
         _takes_label(module)
         _port(module, "open_data_dir", "disk", _disk)
     _set(consensus.DataDir, "cluster", property(_cluster, doc="Deprecated: use cluster_id."))
-    for kind in (registry.Registry, registry.Singletons):
-        _port(kind, "__init__", "store", _store)
-    _port(registry.Singletons, "__init__", "disk", _disk)
 
 
 # -- kinds of aliases --------------------------------------------------------------------------------------
 
 
 def _warn(old: str, new: str) -> None:
-    """Warn in the name of the nearest caller outside this module and `dataclasses.replace`."""
+    """Warn in the name of the nearest caller outside this module, `dataclasses.replace` and `Request.__init__`."""
+    inside = (__name__, "dataclasses", "quorate.core.processes.calls")
     frame: Any = sys._getframe()
     level = 1
-    while frame.f_back is not None and frame.f_globals.get("__name__") in (__name__, "dataclasses"):
+    while frame.f_back is not None and frame.f_globals.get("__name__") in inside:
         frame, level = frame.f_back, level + 1
     warnings.warn(f"{old} is deprecated: use {new}", DeprecationWarning, stacklevel=level)
 
@@ -188,6 +206,11 @@ def _set(owner: Any, name: str, value: object) -> None:
 
 def _exported(module_name: str, old: str, value: object, new: str) -> None:
     """Keep a name of a module. `from module import *` brings it too, without a warning."""
+    _exported_later(module_name, old, lambda: value, new)
+
+
+def _exported_later(module_name: str, old: str, load: Callable[[], object], new: str) -> None:
+    """Like `_exported`, for a value that is loaded at its first use."""
     module = sys.modules[module_name]
     others = vars(module).get("__getattr__")
 
@@ -198,7 +221,7 @@ def _exported(module_name: str, old: str, value: object, new: str) -> None:
                 frame = frame.f_back
             if dis.opname[frame.f_code.co_code[frame.f_lasti]] not in _IMPORTING:
                 _warn(f"{module_name}.{old}", new)
-            return value
+            return load()
         if others is None:
             raise AttributeError(f"module {module_name!r} has no attribute {name!r}")
         return others(name)
@@ -341,10 +364,12 @@ async def _drained(self: core.ProcessNode, peer: str) -> None:
 
 
 async def _link_drained(self: core.Links, peer: str) -> None:
+    import asyncio
+
     entry = self._peers.get(peer)
     if entry is not None and entry.link is not None:
         room = asyncio.Event()
-        entry.link.signals.when_room(current_sender(), None, room.set)
+        entry.link.signals.when_room(core.current_sender(), None, room.set)
         await room.wait()
 
 
@@ -354,6 +379,8 @@ def _evict(self: Any, peer: str, reason: str) -> None:
 
 
 def _interrupt(node: core.ProcessNode, pid: core.Pid) -> None:
+    from quorate.core.servers.server_cell import ServerCell
+
     if isinstance(cell := node.kernel.find(pid), ServerCell):
         cell.interrupt()
 
@@ -397,34 +424,24 @@ def _takes_exports() -> None:
 def _takes_reply() -> None:
     """Keep the fourth argument of `Request`: its name, and what could be passed for it.
 
+    A wrapper would cost each message a call, so `Request.__init__` itself asks `_caller` about anything unusual.
     The attribute of that name cannot be kept, because `Request.reply` is a method since 9c7a5bea.
     """
-    current = core.Request.__init__
-
-    def init(  # written out, because `_wrap` would cost each message three more calls
-        self: Any,
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: Mapping[str, Any],
-        caller: Any = _MISSING,
-        chain: tuple[core.Pid, ...] = (),
-        trace: object = None,
-        **deprecated: Any,
-    ) -> None:
-        if deprecated or (caller is not None and not hasattr(caller, "reply")):
-            caller = _caller(caller, deprecated)
-        current(self, method, args, kwargs, caller, chain, trace)
-
-    _set(core.Request, "__init__", init)
+    _set(core.Request, "_old_caller", staticmethod(_caller))
+    signature = inspect.signature(core.Request.__init__)
+    *current, _ = signature.parameters.values()
+    old = inspect.Parameter("deprecated", inspect.Parameter.VAR_KEYWORD)  # as in `_keywords`
+    _set(core.Request.__init__, "__signature__", signature.replace(parameters=[*current, old]))
 
 
-def _caller(caller: Any, deprecated: Keywords) -> Any:
-    if caller is _MISSING and "reply" in deprecated:
+def _caller(caller: Any, reply: Any) -> Any:
+    """Return the caller of a request, from the arguments `caller` and `reply`. One that was not given is `...`."""
+    if reply is not ...:
+        if caller is not ...:
+            raise TypeError("Request() got both 'caller' and its old name 'reply'")
         _warn("Request(reply=)", "caller=")
-        caller = deprecated.pop("reply")
-    if deprecated:
-        raise TypeError(f"Request() got an unexpected keyword argument {next(iter(deprecated))!r}")
-    if caller is _MISSING:
+        caller = reply
+    if caller is ...:
         raise TypeError("Request() missing 1 required argument: 'caller'")
     if isinstance(request := getattr(caller, "__self__", None), core.Request):
         _warn("request.reply as the caller of another Request", "request.caller")
@@ -464,6 +481,8 @@ def _takes_label(module: Any) -> None:
 
 
 async def _record_label(directory: consensus.DataDir, label: str) -> None:
+    from quorate.consensus.storage import datadir
+
     disk = directory.disk
     try:
         found = _label(directory)
@@ -479,6 +498,8 @@ async def _record_label(directory: consensus.DataDir, label: str) -> None:
 
 
 def _label(directory: consensus.DataDir) -> str:
+    from quorate.consensus.storage import datadir
+
     if not directory.disk.exists(datadir.LABEL):
         old = directory.identity.format_1
         return "" if old is None else ", ".join(old.voters)
@@ -492,6 +513,8 @@ def _cluster(self: consensus.DataDir) -> str:
 
 
 def _server_tls(context: ssl.SSLContext | None) -> ServerTLS | None:
+    from quorate.core.runtime.ports import ServerTLS
+
     if context is None:
         return None
     usual = core.LinkConfig()
@@ -500,6 +523,8 @@ def _server_tls(context: ssl.SSLContext | None) -> ServerTLS | None:
 
 def _contexts(args: tuple[Any, ...], kwargs: Keywords) -> tuple[Any, ...]:
     if "server_ssl" in kwargs or "client_ssl" in kwargs:
+        from quorate.core.authentication.tls import checked_tls
+
         _warn("Links(server_ssl=, client_ssl=)", "tls=")
         server, client = kwargs.pop("server_ssl", None), kwargs.pop("client_ssl", None)
         if server or client:

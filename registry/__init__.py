@@ -1,5 +1,9 @@
 """Global names and groups for processes, and singletons that the cluster keeps running on one node at a time."""
 
+import sys as _sys
+
+from quorate import aliases as _aliases
+
 from .entities.durable import Durable
 from .entities.only_one import only_one
 from .entities.schedule import cron, every
@@ -101,3 +105,5 @@ __all__ = [
     "only_one",
     "state_store",
 ]
+
+_aliases.install_in_registry(_sys.modules[__name__])

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
-from typing import Any, Protocol, cast
+from typing import Any, ClassVar, Protocol, cast
 
 from quorate.core.errors import (
     CallTimeout,
@@ -22,6 +22,7 @@ from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
 from quorate.core.values.text import TEXT_LIMIT, safe_repr
 
 _SHOWN = 100  # arguments in the `repr` of a request
+_ABSENT: Any = ...
 
 
 class Caller(Protocol):
@@ -40,15 +41,22 @@ class Request:
 
     __slots__ = ("args", "caller", "chain", "kwargs", "method", "trace")
 
+    _old_caller: ClassVar[Callable[..., Caller | None]]  # set by `quorate/aliases.py`
+
     def __init__(
         self,
         method: str,
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
-        caller: Caller | None,
+        caller: Caller | None = _ABSENT,
         chain: tuple[Pid, ...] = (),
         trace: object = None,
+        reply: object = _ABSENT,  # deprecated; not keyword-only, because such a default costs a lookup
     ) -> None:
+        if reply is not ... or (
+            caller is not None and type(caller) is not PendingCall and not hasattr(caller, "reply")
+        ):
+            caller = self._old_caller(caller, reply)
         self.method = method
         self.args = args
         self.kwargs = kwargs

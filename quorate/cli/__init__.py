@@ -4,7 +4,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from .failures import DONE, complain, exit_code, is_expected, one_line
+from .overview import overview
 
 __all__ = ["main"]
 
@@ -13,20 +13,31 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return its exit code. `failures.py` explains the codes."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     try:
-        from .app import app
-
-        code = app(given, prog_name="quorate", standalone_mode=False)
+        code = _run(given)
         sys.stdout.flush()
     except BrokenPipeError:  # the reader of stdout, such as `head`, has exited
-        os._exit(DONE)  # a normal exit would try to flush stdout again
+        os._exit(0)  # a normal exit would try to flush stdout again
     except BaseException as error:
+        from .failures import is_expected
+
         if not is_expected(error):
             raise
         return _fail(error, as_json="--json" in given)
     return code if isinstance(code, int) else 0
 
 
+def _run(given: list[str]) -> object:
+    if given in ([], ["-h"], ["--help"]):  # these need neither the parser nor the library
+        print(overview())
+        return 0
+    from .app import app
+
+    return app(given, prog_name="quorate", standalone_mode=False)
+
+
 def _fail(error: BaseException, *, as_json: bool) -> int:
+    from .failures import complain, exit_code, one_line
+
     code = exit_code(error)
     complain(error)
     if as_json:

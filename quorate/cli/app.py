@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Annotated, Any, cast
 
 import typer
+from typer.core import TyperGroup
 
 from quorate.core import ConfigError
-from quorate.loop import run_command
 
 from . import connect, output
 from .backup import backup, recover, restore, store_app
@@ -17,6 +17,7 @@ from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
 from .options import DEFAULTS, At, Credentials, Json, split, tags_of, with_credentials
+from .overview import overview
 from .singletons import (
     accept_states,
     cordon,
@@ -30,8 +31,15 @@ from .singletons import (
     unpin,
 )
 
+
+class _Root(TyperGroup):
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write(overview())
+
+
 app = typer.Typer(
     name="quorate",
+    cls=_Root,
     help="Run and inspect a cluster of processes, names and singletons.",
     no_args_is_help=False,
     add_completion=False,
@@ -77,10 +85,6 @@ def start(
         bool, typer.Option("--version", help="Print the version.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None:
-    """Run and inspect a cluster of processes, names and singletons.
-
-    Exit codes: 0 success, 1 failure, 2 wrong usage or setting, 3 no response or no quorum, 130 Ctrl-C.
-    """
     if context.invoked_subcommand is None:
         typer.echo(context.get_help())
 
@@ -222,7 +226,7 @@ def node(
     ] = False,
 ) -> None:
     """Run a node until SIGTERM (hands everything over, exit code 0) or Ctrl-C (exit code 130)."""
-    from .node_command import NodeOptions, serve  # slow to import, and not needed by other commands
+    from .node_command import NodeOptions, run_node  # slow to import, and not needed by other commands
 
     logging.basicConfig(
         level=logging.INFO if verbose else logging.WARNING,
@@ -256,7 +260,7 @@ def node(
         drain_s=drain_s,
         json=json,
     )
-    raise typer.Exit(run_command(serve(options)))
+    raise typer.Exit(run_node(options))
 
 
 @app.command()

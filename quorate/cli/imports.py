@@ -1,8 +1,13 @@
 """Imports the classes of `--export module:Class` and `--application module:Class`."""
 
+import asyncio
+import contextlib
 import importlib
+import inspect
 import os
 import sys
+import threading
+from collections.abc import Iterator
 from typing import Any
 
 from quorate.core import ConfigError
@@ -13,6 +18,41 @@ def load_all(option: str, texts: list[str]) -> list[Any]:
     if texts:
         search_here()
     return [load(option, text) for text in texts]
+
+
+def load_before_the_loop(option: str, texts: list[str]) -> None:
+    """Import the modules in `texts` while no event loop runs, as Python does. Raises `ConfigError`.
+
+    A module that needs a running loop is left to the later `load_all`, because earlier releases imported it there.
+    """
+    for text in texts:
+        try:
+            with _no_programs():
+                load_all(option, [text])
+        except ConfigError as error:
+            if "no running event loop" not in str(error.__cause__):
+                raise
+
+
+@contextlib.contextmanager
+def _no_programs() -> Iterator[None]:
+    """Refuse `asyncio.run` and `quorate.run` in this thread: an unguarded program would run in place of the node."""
+    run, importer = asyncio.Runner.run, threading.current_thread()
+
+    def refuse(self: asyncio.Runner, coro: Any, **options: Any) -> Any:
+        if threading.current_thread() is not importer:
+            return run(self, coro, **options)
+        for one in (*inspect.getcoroutinelocals(coro).values(), coro):  # `quorate.run` wraps the user's
+            if inspect.iscoroutine(one):
+                one.close()
+        raise RuntimeError("it runs an event loop when it is imported")
+
+    runner: Any = asyncio.Runner
+    runner.run = refuse
+    try:
+        yield
+    finally:
+        runner.run = run
 
 
 def search_here() -> None:

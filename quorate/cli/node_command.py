@@ -20,6 +20,7 @@ from quorate.core import Address, Application, ConfigError, LinkError, NodeLost,
 from quorate.core.links.link import UNNEEDED
 from quorate.core.runtime.real import RealClock
 from quorate.discovery import parse
+from quorate.loop import loop_factory
 from quorate.monitoring.checks import notify_systemd
 from quorate.node import Node
 from quorate.registry import DrainReport
@@ -27,7 +28,7 @@ from quorate.topology import Topology
 
 from .connect import DRAIN_S
 from .failures import DONE, INTERRUPTED, CommandFailed
-from .imports import load_all
+from .imports import load_all, load_before_the_loop
 from .options import DEFAULTS, Credentials
 from .output import Events, drain_result
 
@@ -100,6 +101,20 @@ class Orders:
         finally:
             for number in taken:
                 loop.remove_signal_handler(number)
+
+
+def run_node(options: NodeOptions) -> int:
+    """Import the user's modules, and then run `serve` on a new event loop."""
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        asyncio.set_event_loop(runner.get_loop())  # a module may keep what `get_event_loop()` returns
+        try:
+            load_before_the_loop("--export", options.exports)
+            load_before_the_loop("--application", options.applications)
+            if _names_a_module(options.topology):
+                load_before_the_loop("--topology", [options.topology])
+            return runner.run(serve(options))
+        finally:
+            asyncio.set_event_loop(None)
 
 
 async def serve(options: NodeOptions) -> int:
@@ -181,8 +196,11 @@ async def _metrics(node: Node, at: str | None, *, per_singleton: bool) -> AsyncI
 
 def _topology(text: str) -> Topology:
     """Return the policy that is named, or import it from `module:name`. Raises `ConfigError`."""
-    imported = ":" in text and not text.startswith("roles:")
-    return Topology.of(load_all("--topology", [text])[0] if imported else text)
+    return Topology.of(load_all("--topology", [text])[0] if _names_a_module(text) else text)
+
+
+def _names_a_module(topology: str) -> bool:
+    return ":" in topology and not topology.startswith("roles:")
 
 
 def _application(found: Any) -> Application:

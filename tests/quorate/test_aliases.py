@@ -259,6 +259,19 @@ def test_a_request_is_made_with_an_old_reply_or_that_of_another_request(by_keywo
         core.Request("echo", (), {})
     with pytest.raises(TypeError, match="answer"):
         core.Request("echo", (), {}, None, answer=1)
+    with pytest.raises(TypeError, match="both"):
+        core.Request("echo", (), {}, None, reply=None)
+
+
+def test_the_old_argument_of_a_request_costs_a_message_no_call():
+    caller, called = SimpleNamespace(reply=print, fail=print), []
+    sys.setprofile(lambda frame, event, _: event == "call" and called.append(frame.f_code.co_qualname))
+    try:
+        core.Request("echo", (), {}, None)
+        core.Request("echo", (), {}, caller)
+    finally:
+        sys.setprofile(None)
+    assert called == ["Request.__init__"] * 2
 
 
 def test_a_call_to_an_overloaded_singleton_raises_the_error_of_both_releases():

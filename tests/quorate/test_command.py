@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import termios
@@ -12,8 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import typer
 
 from quorate.cli import main
+from quorate.cli.app import app
 from quorate.cli.failures import DONE, FAILED, UNREACHABLE, USAGE
 from quorate.cli.output import drain_result, print_facts, print_rows, print_status
 from quorate.consensus import NoQuorum, OutcomeUnknown
@@ -362,11 +365,22 @@ def test_a_cookie_that_others_can_read_is_refused(
 # -- help --------------------------------------------------------------------------------------------------
 
 
-def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([]) == DONE
+@pytest.mark.parametrize("arguments", [[], ["-h"], ["--help"], ["--help", "node"]])
+def test_help_names_every_command_once_in_its_group(arguments, capsys) -> None:
+    assert main(arguments) == DONE
     shown = capsys.readouterr().out
-    for command in ("node", "status", "names", "whereis", "move", "drain", "demo"):
-        assert f" {command} " in shown
+    assert re.findall(r"^(\w+):$", shown, re.MULTILINE) == ["Run", "Look", "Steer", "Recover", "Test"]
+    listed = re.findall(r"^  ([a-z-]+)  ", shown, re.MULTILINE)
+    assert sorted(listed) == sorted(typer.main.get_command(app).commands)
+    assert max(map(len, shown.splitlines())) <= 80
+
+
+def test_each_command_has_its_own_help(capsys) -> None:
+    waiting = [([name], command) for name, command in typer.main.get_command(app).commands.items()]
+    for words, command in waiting:
+        waiting += [([*words, name], below) for name, below in getattr(command, "commands", {}).items()]
+        assert main([*words, "--help"]) == DONE
+        assert f"quorate {' '.join(words)} " in capsys.readouterr().out
 
 
 def test_the_version_is_that_of_the_package(capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,8 +6,17 @@ from pathlib import Path
 
 import pytest
 
+from quorate.cli import main
+from quorate.cli.failures import DONE, USAGE
 from quorate.cli.imports import load_all
 from quorate.core import ConfigError, GenServer
+
+CLASSES = """
+class Ledger(quorate.GenServer): ...
+class Shop(quorate.Application):
+    def start(self): ...
+policy = quorate.Topology.of("full-mesh")
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -29,16 +38,41 @@ def test_a_class_that_is_installed_is_found() -> None:
     assert load_all("--export", ["quorate.core:GenServer"]) == [GenServer]
 
 
-def test_a_program_that_runs_when_it_is_imported_is_explained(here: Path) -> None:
-    (here / "program_for_test.py").write_text(
-        "import quorate\nclass Ledger: ...\nasync def main(): ...\nquorate.run(main())\n"
-    )
+@pytest.fixture
+def node(here, monkeypatch):
+    """Runs `quorate node` with a module of this text, until the node would open. Returns the exit code."""
 
-    async def serve() -> None:
-        load_all("--export", ["program_for_test:Ledger"])
+    async def run(self):
+        assert getattr(sys.modules["shop_for_test"], "loop", None) in (None, asyncio.get_running_loop())
+        return DONE
 
-    with pytest.raises(ConfigError, match='if __name__ == "__main__":'):
-        asyncio.run(serve())
+    def node(text, option="--export", name="Ledger"):
+        (here / "shop_for_test.py").write_text(f"import asyncio, quorate\n{text}\n{CLASSES}")
+        return main(["node", option, f"shop_for_test:{name}"])
+
+    monkeypatch.setenv("QUORATE_COOKIE", "only-for-the-tests-of-loading")
+    monkeypatch.setattr("quorate.cli.node_command._Serving.run", run)
+    return node
+
+
+@pytest.mark.parametrize(
+    ("option", "name"), [("--export", "Ledger"), ("--application", "Shop"), ("--topology", "policy")]
+)
+def test_a_module_is_imported_while_no_loop_runs(node, option, name) -> None:
+    assert node("assert asyncio._get_running_loop() is None", option, name) == DONE
+
+
+@pytest.mark.parametrize("function", ["get_event_loop", "get_running_loop"])
+def test_a_module_that_keeps_the_loop_has_that_of_the_node(node, function) -> None:
+    assert node(f"loop = asyncio.{function}()") == DONE
+
+
+@pytest.mark.parametrize("run", ["quorate.run", "asyncio.run"])
+def test_a_program_that_runs_when_it_is_imported_is_explained(node, run, capsys) -> None:
+    assert node(f"async def main(): print('ran')\n{run}(main())") == USAGE
+    out, err = capsys.readouterr()
+    assert 'if __name__ == "__main__":' in err and not out
+    assert asyncio.run(asyncio.sleep(0, "runs again")) == "runs again"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,64 @@
+"""The text of `quorate --help`: the commands by purpose.
+
+It imports nothing, so that it is printed immediately. A new command needs a line here; a test checks that.
+"""
+
+GROUPS = {
+    "Run": {
+        "node": "Run a node until SIGTERM or Ctrl-C.",
+        "demo": "Run three nodes here, kill and partition them, and check.",
+        "certs": "Make certificates for TLS.",
+    },
+    "Look": {
+        "status": "Show a node, its store and its singletons.",
+        "health": "Check that a node is ready. Exit code 1 if not.",
+        "singletons": "List where each singleton runs, or why it does not.",
+        "names": "List the names in the cluster, with their owners.",
+        "whereis": "Show which process has a name.",
+        "processes": "List processes of a node, the longest mailboxes first.",
+        "process": "Show what a process is doing, and what it waits for.",
+        "ui": "Serve the operator's page on this machine.",
+        "top": "Show the views of that page in this terminal.",
+    },
+    "Steer": {
+        "ensure": "Have a singleton run from now on.",
+        "move": "Move a singleton with its state to a node, and keep it there.",
+        "unpin": "Let the cluster choose the node of a singleton again.",
+        "pause": "Stop a singleton, and keep its state.",
+        "resume": "Let a paused or failed singleton run again.",
+        "remove": "Stop a singleton for good, and delete its state.",
+        "cordon": "Place no more singletons on a node.",
+        "uncordon": "Let a cordoned node get singletons again.",
+        "drain": "Make a node hand everything over to the others.",
+        "members": "List the nodes, and change which of them vote.",
+    },
+    "Recover": {
+        "backup": "Write the whole store to stdout.",
+        "restore": "Found a new cluster with the state of an old one.",
+        "recover": "Compare the surviving data directories of a lost majority.",
+        "accept-states": "Take a state store over, with whatever states it has.",
+        "store": "Copy a store, or repair one in etcd.",
+    },
+    "Test": {
+        "jepsen": "Run clusters under faults, and check histories.",
+    },
+}
+
+_HEAD = """\
+Usage: quorate [--version] [-h | --help] COMMAND [ARGS]...
+
+Run and inspect a cluster of processes, names and singletons."""
+
+_FOOT = """\
+`quorate COMMAND --help` shows the options of a command.
+Exit codes: 0 success, 1 failure, 2 wrong usage or setting, 3 no response or
+no quorum, 130 Ctrl-C. Those of `jepsen` are verdicts."""
+
+
+def overview() -> str:
+    """Return the text, which fits into 80 columns."""
+    groups = [
+        "\n".join([f"{title}:", *(f"  {name:<15}{summary}" for name, summary in commands.items())])
+        for title, commands in GROUPS.items()
+    ]
+    return "\n\n".join([_HEAD, *groups, _FOOT])
