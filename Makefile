@@ -2,6 +2,7 @@
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
+PACKAGE := $(VENV)/.package
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
@@ -14,22 +15,29 @@ REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint docs bench evidence sim jepsen jepsen-ci fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint lowest docs bench evidence sim jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
-$(READY): pyproject.toml Makefile
+# The package alone, for the demo.
+$(PACKAGE): pyproject.toml Makefile
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 	  { echo "quorate needs Python 3.11 or newer; try: make PYTHON=python3.12"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@echo "installing what quorate needs into $(VENV) (once)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade 'pip>=25.1'
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable . --group dev
+	@echo "installing quorate into $(VENV) (once)"
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable .
 	@# Type checkers and editors do not run the import hook of an editable install. They follow a path file.
 	@echo '$(CURDIR)' > "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/quorate-source.pth"
 	@touch $@
 
-demo: $(READY)   ## three nodes, a kill, a partition, a heal; under a minute
+# What tests and linters need besides.
+$(READY): $(PACKAGE)
+	@echo "installing the tools for development into $(VENV) (once)"
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade 'pip>=25.1'
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable . --group dev
+	@touch $@
+
+demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; under a minute
 	@$(BIN)/quorate demo
 
 test: $(READY)   ## the tests, in some minutes
@@ -50,6 +58,9 @@ lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, and the files in 
 	@$(BIN)/hadolint deploy/Dockerfile
 	@$(BIN)/kubernetes-validate --quiet --strict deploy/kubernetes/*.yaml
 	@$(BIN)/check-jsonschema --builtin-schema vendor.compose-spec deploy/compose.yaml
+
+lowest: $(READY) ## the package on the lowest versions that pyproject.toml allows, in a minute
+	@$(BIN)/python .ci/lowest.py
 
 docs: $(READY)   ## the documentation site, in build/site
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
