@@ -22,6 +22,7 @@ from . import (
     scrape,
     simulation,
     singletons,
+    startup,
 )
 from .links import comparison as links
 from .table import Row, as_json, show
@@ -40,6 +41,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "members": members.run,
     "dashboard": dashboard.run,
     "hashing": hashing.run,
+    "startup": startup.run,
     "scrape": scrape.run,
 }
 
