@@ -6,7 +6,7 @@ The store has everything that a caller was told. So nothing has to be handed ove
 from asyncio import Future
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial, wraps
+from functools import wraps
 from inspect import isawaitable
 from types import CoroutineType
 from typing import Any
@@ -15,7 +15,6 @@ from quorate.core import (
     CalleeExited,
     CallRejected,
     Exit,
-    ProcessControl,
     call_method,
     current_log,
 )
@@ -75,15 +74,15 @@ class Durable(Singleton[Any]):
             self._quorate_stored._retired = ClaimLost(self.name, self.fence)
 
     async def _quorate_take_over(self, state: object) -> None:
-        keeper, kernel, pid = self._quorate_host(), self._quorate_cell.kernel, self.pid
+        keeper, kernel, process = self._quorate_host(), self._quorate_cell.kernel, _Process(self)
         stored = StoredState(
             keeper.states(self.fence),
             keeper.key,
             kernel.codec,
             kernel.clock,
-            lambda: not kernel.has_ended(pid),
-            partial(_refused, self._quorate_cell.need_control()),
-            partial(_lost_change, kernel.limited_log.warning, type(self).__qualname__, self.name),
+            process.alive,
+            process.refused,
+            process.lost_change,
         )
         await stored._load()
         self._quorate_stored = stored
@@ -131,26 +130,37 @@ class Durable(Singleton[Any]):
         return self.state._owned.erase(self._quorate_host().key)
 
 
-def _refused(control: ProcessControl, error: Exception) -> None:
-    """The store will never have what is in memory. So the process crashes, before its next message at the latest."""
+class _Process:
+    """The process of a `Durable`, as its state sees it. It does not refer to the server, which would make a cycle."""
 
-    def crash(server: Durable) -> None:
-        current_log(LOGGER).error("%r cannot save its state, so it stops: %s", server.name, error)
-        raise Exit(error)
+    __slots__ = ("_control", "_kernel", "_kind", "_name")
 
-    with suppress(CalleeExited):
-        control.submit(crash, concurrent=True).add_done_callback(Future.exception)  # nobody waits for it
+    def __init__(self, server: Durable) -> None:
+        self._control, self._kernel = server._quorate_cell.need_control(), server._quorate_cell.kernel
+        self._kind, self._name = type(server).__qualname__, server.name
 
+    def alive(self) -> bool:
+        return not self._kernel.has_ended(self._control.pid)
 
-def _lost_change(warn: Callable[..., None], kind: str, name: object, where: str) -> None:
-    warn(
-        "%s %r has changed a copy of %s in place, and has not assigned it, so that change is not saved. To save it, assign "
-        "the changed value to %s. To change it only for your own use, copy it first",
-        kind,
-        name,
-        where,
-        where,
-    )
+    def refused(self, error: Exception) -> None:
+        """The store will never have what is in memory. So the process crashes, before its next message at the latest."""
+
+        def crash(server: Durable) -> None:
+            current_log(LOGGER).error("%r cannot save its state, so it stops: %s", server.name, error)
+            raise Exit(error)
+
+        with suppress(CalleeExited):  # nobody waits for it
+            self._control.submit(crash, concurrent=True).add_done_callback(Future.exception)
+
+    def lost_change(self, where: str) -> None:
+        self._kernel.limited_log.warning(
+            "%s %r has changed a copy of %s in place, and has not assigned it, so that change is not saved. To save it, assign "
+            "the changed value to %s. To change it only for your own use, copy it first",
+            self._kind,
+            self._name,
+            where,
+            where,
+        )
 
 
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
