@@ -37,7 +37,7 @@ $(READY): $(PACKAGE)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable . --group dev
 	@touch $@
 
-demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; under a minute
+demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; about a minute, after the install
 	@$(BIN)/quorate demo
 
 test: $(READY)   ## the tests, in some minutes
@@ -70,7 +70,7 @@ bench: $(READY)  ## figures, beside peers in the same run
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks
 
-evidence: $(READY) ## the table of docs/evidence.md, in four minutes; run it on an idle machine
+evidence: $(READY) ## the table of docs/evidence.md, in six minutes; run it on an idle machine
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks.evidence
 
