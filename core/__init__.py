@@ -81,6 +81,8 @@ from .processes.status import ProcessInfo, ServerStatus
 from .processes.tasks.multicall import NodeResults, Results, call_all
 from .processes.tasks.task import Task
 from .processes.tasks.tasks import Tasks
+from .runtime.background import BackgroundTasks
+from .runtime.backoff import Backoff, backoff_s
 from .runtime.ports import (
     SYNC_LIMIT_S,
     Clock,
@@ -96,7 +98,7 @@ from .runtime.ports import (
 from .runtime.real import RealClock, RealEntropy, RealNetwork, make_temporary_dir, real_runtime, remove_tree
 from .runtime.real_disk import RealDisk
 from .runtime.safe_logger import Subject, SubjectLogger
-from .runtime.slices import SLICE_S, URGENT, fair_share
+from .runtime.slices import SLICE_S, URGENT, Backlog, fair_share, slices
 from .runtime.timers import MessageTimer, sleep, timeout
 from .scheduling.call_context import current_sender
 from .scheduling.tracing import Tracer, portable
@@ -148,6 +150,9 @@ __all__ = [
     "Alias",
     "Application",
     "ApplicationFailed",
+    "BackgroundTasks",
+    "Backlog",
+    "Backoff",
     "Busy",
     "CallCycle",
     "CallError",
@@ -275,6 +280,7 @@ __all__ = [
     "Tracer",
     "VersionMismatch",
     "WhenFull",
+    "backoff_s",
     "call_all",
     "call_method",
     "canonical",
@@ -303,6 +309,7 @@ __all__ = [
     "resolve_cookie",
     "safe_repr",
     "sleep",
+    "slices",
     "split",
     "start_held",
     "start_proxy",

@@ -36,12 +36,12 @@ from quorate.core.errors import (
     NameInUse,
     TLSMismatch,
 )
+from quorate.core.runtime.backoff import Backoff
 from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import Address, NodeName
 from quorate.core.values.frames import Lane
 
 from .arbitration import Attempt, Outbound, judge_outbound
-from .backoff import Backoff
 from .connection import Connection
 from .endpoint import Endpoint
 from .link import Peer

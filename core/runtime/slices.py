@@ -1,8 +1,21 @@
-"""How much of a long job one turn of the event loop does.
+"""Long jobs, done in slices: one slice in each turn of the event loop.
 
-A turn should take milliseconds, because heartbeats and keepalives wait for its end.
+A turn should take milliseconds, because heartbeats and keepalives wait for its end. A coroutine goes through its items with
+`slices`. Code that cannot await hands them to a `Backlog`.
 """
 
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextvars import Context
+from itertools import islice
+from typing import Generic, Self, TypeVar
+
+from .ports import Clock
+
+T = TypeVar("T")
+
+AT_ONCE = 100  # items per turn of the loop: a few milliseconds
 SLICE_S = 0.002  # for one job in one turn, if turns are short
 URGENT = 3  # the urgency of jobs on which everything else depends
 _NORMAL_TURN_S = 0.05  # slices grow once a turn takes longer ...
@@ -17,3 +30,89 @@ def fair_share(waited_s: float, *, urgency: int = 1) -> float:
     higher `urgency` grows faster.
     """
     return min(_MAX_SHARE, max(1.0, urgency * waited_s / _NORMAL_TURN_S))
+
+
+class slices(Generic[T]):
+    """`async for some in slices(items):` yields lists of at most `size` items, and lets the loop turn after each full one.
+
+    So fewer than `size` items never suspend the caller. `items` is read lazily: pass a copy of a collection that may change.
+    """
+
+    # Not an async generator: one that is left early is closed by a task, whenever the garbage collector finds it.
+    __slots__ = ("_full", "_items", "_size")
+
+    def __init__(self, items: Iterable[T], size: int = AT_ONCE) -> None:
+        self._items = iter(items)
+        self._size = size
+        self._full = False  # whether the previous slice was
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[T]:
+        if self._full:
+            await asyncio.sleep(0)
+        some = list(islice(self._items, self._size))
+        if not some:
+            raise StopAsyncIteration
+        self._full = len(some) == self._size
+        return some
+
+
+class Backlog:
+    """Actions that wait for their turn. If none are waiting, `add` runs the first ones immediately.
+
+    However often `add` is called, one turn of the loop runs at most `at_once` actions, and takes little more than `SLICE_S`.
+    On a busy node, both limits grow (see `fair_share`).
+    """
+
+    __slots__ = ("_at_once", "_clock", "_ends_at", "_left", "_running", "_runs", "_waiting", "size")
+
+    def __init__(self, clock: Clock, at_once: int = AT_ONCE) -> None:
+        self.size = 0  # the number of actions that wait
+        self._clock = clock
+        self._runs: deque[tuple[Callable[..., object], deque[object]]] = deque()
+        self._at_once = at_once
+        self._left = at_once  # actions that may still run in this turn
+        self._ends_at = 0.0  # the time limit of this turn
+        self._running = False
+        self._waiting = False  # the next turn is scheduled
+
+    @property
+    def empty(self) -> bool:
+        """Whether everything that was added has been done."""
+        return not self._runs
+
+    def add(self, act: Callable[[T], object], items: Iterable[T]) -> None:
+        """Run `act(item)` for each item, after everything that was added before. `act` must not raise."""
+        self._runs.append((act, queued := deque[object](items)))
+        self.size += len(queued)
+        if not self._running:
+            self._run()
+
+    def _run(self, share: float = 1.0) -> None:
+        self._running = True
+        before = self._left
+        if not self._waiting:  # the first run in this turn
+            self._ends_at = self._clock.monotonic() + SLICE_S * share
+        while self._runs and self._left:
+            act, items = self._runs[0]
+            while items and self._left:
+                self._left -= 1
+                self.size -= 1
+                act(items.popleft())
+                if self._clock.monotonic() > self._ends_at:
+                    self._left = 0
+            if not items:
+                self._runs.popleft()
+        self._running = False
+        if not self._waiting and self._left < before:
+            self._waiting = True
+            loop = asyncio.get_running_loop()
+            loop.call_soon(self._next_turn, self._clock.monotonic(), context=Context())
+
+    def _next_turn(self, since: float) -> None:
+        self._waiting = False
+        share = fair_share(self._clock.monotonic() - since) if self._runs else 1.0
+        self._left = int(self._at_once * share)
+        self._run(share)

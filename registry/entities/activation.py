@@ -6,8 +6,18 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from quorate.consensus import Store
-from quorate.core import Caller, Clock, Codec, NoProcess, Pid, ProcessNode, Ref, Request, SubjectLogger
-from quorate.registry.backlog import Backlog
+from quorate.core import (
+    Backlog,
+    Caller,
+    Clock,
+    Codec,
+    NoProcess,
+    Pid,
+    ProcessNode,
+    Ref,
+    Request,
+    SubjectLogger,
+)
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, holds_singletons

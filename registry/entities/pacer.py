@@ -18,8 +18,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Any, TypeVar
 
-from quorate.core import ProcessNode, Timer
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, ProcessNode, Timer
 
 T = TypeVar("T")
 

@@ -15,8 +15,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from math import floor, inf
 
-from quorate.core import Clock, Exit, Timer, TooLarge, pack, unpack
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Clock, Exit, Timer, TooLarge, pack, unpack
 from quorate.registry.states.owned import Owned, Pending
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again

@@ -12,9 +12,19 @@ from functools import partial
 from itertools import islice
 from typing import ClassVar, Literal
 
-from quorate.core import Busy, Cell, DecodeError, Pid, ProcessNode, Request, TooLarge, WhenFull, node_itself
+from quorate.core import (
+    BackgroundTasks,
+    Busy,
+    Cell,
+    DecodeError,
+    Pid,
+    ProcessNode,
+    Request,
+    TooLarge,
+    WhenFull,
+    node_itself,
+)
 from quorate.registry.records.keys import decode_name
-from quorate.registry.tasks import BackgroundTasks
 
 from .group_machine import Row, Rows
 from .replicator import Replicator

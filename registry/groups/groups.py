@@ -18,6 +18,7 @@ from itertools import chain
 from typing import Any, Self, TypeVar, TypeVarTuple, get_args, overload
 
 from quorate.core import (
+    BackgroundTasks,
     ConfigError,
     DecodeError,
     GenServer,
@@ -33,7 +34,6 @@ from quorate.core import (
 from quorate.hashing import hash64
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import decode_name, encode_name, encode_prefix, qualified, unqualified
-from quorate.registry.tasks import BackgroundTasks
 
 from .changes import Changes, Snapshot, Watchers
 from .fanout import LOAD, Fanout, Receiver, WhenBehind

@@ -21,6 +21,8 @@ from typing import Any, Protocol
 
 from quorate.consensus import Event, Store, StoreError, StoreStopped, Watch
 from quorate.core import (
+    BackgroundTasks,
+    Backlog,
     Busy,
     DecodeError,
     NodeLost,
@@ -35,10 +37,8 @@ from quorate.core import (
     sleep,
     timeout,
 )
-from quorate.registry.backlog import Backlog
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import member_key
-from quorate.registry.tasks import BackgroundTasks
 
 from .group_machine import Copy, Cursor, OwnRows, Page, Row, RowId, Rows, decode_page, encode_page
 

@@ -20,6 +20,8 @@ from itertools import chain, islice
 from operator import itemgetter
 
 from quorate.core import (
+    BackgroundTasks,
+    Backlog,
     Busy,
     CalleeExited,
     CallTimeout,
@@ -30,7 +32,6 @@ from quorate.core import (
     QuorateError,
     sleep,
 )
-from quorate.registry.backlog import Backlog
 from quorate.registry.errors import ConflictLost, NameTaken
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.groups.group_machine import Row, Rows
@@ -38,7 +39,6 @@ from quorate.registry.groups.replicator import Replicator
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
-from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim
 from .held import Held, report_lost

@@ -5,10 +5,9 @@ from contextvars import Context
 from dataclasses import dataclass
 from inspect import isawaitable
 
-from quorate.core import ProcessNode
+from quorate.core import BackgroundTasks, ProcessNode
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
-from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim
 from .registration import RegistrationRequest

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, StoreError, StoreStopped
 from quorate.core import (
+    BackgroundTasks,
     Busy,
     CallCycle,
     CalleeExited,
@@ -45,7 +46,6 @@ from quorate.core import (
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
-from quorate.registry.tasks import BackgroundTasks
 
 from .available import AvailableNames
 from .registration import Entry, Scope

@@ -16,12 +16,11 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, Store, StoreStopped
-from quorate.core import ConfigError, GenServer, Pid, ProcessNode, QuorateError, Ref, sleep
+from quorate.core import BackgroundTasks, ConfigError, GenServer, Pid, ProcessNode, QuorateError, Ref, sleep
 from quorate.registry.errors import NameTaken
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.local import local_cell
-from quorate.registry.tasks import BackgroundTasks
 
 from .available import AvailableNames
 from .bulk import BulkRegistration, Prepared

@@ -30,6 +30,8 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import (
+    BackgroundTasks,
+    Backlog,
     EncodeError,
     Pid,
     ProcessNode,
@@ -37,13 +39,11 @@ from quorate.core import (
     TooLarge,
     sleep,
 )
-from quorate.registry.backlog import Backlog
 from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES
 from quorate.registry.session import session_id
-from quorate.registry.tasks import BackgroundTasks
 
 from .claim import Claim, ClaimRegained
 from .held import Held, report_lost

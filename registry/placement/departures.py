@@ -8,8 +8,7 @@ It does not wait for calls in progress elsewhere, nor for a `hand_over` that awa
 import asyncio
 from collections.abc import Callable
 
-from quorate.core import Clock, sleep
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Clock, sleep
 
 AT_ONCE = 300  # while this many entities wait to be stopped, no further partition begins to move
 LOOK_S = 0.01

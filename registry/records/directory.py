@@ -9,8 +9,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from quorate.consensus import Event, KeyValue, Store, Watch
-from quorate.core import Clock, Codec, DecodeError, Pid
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Clock, Codec, DecodeError, Pid
 from quorate.registry.records.singleton_records import OwnerRecord, Target
 
 from .keys import ASSIGNMENTS, FAILURES, MEMBERS, OWNERS, WANTS, is_partition, singletons_partition

@@ -12,8 +12,7 @@ from itertools import islice
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Compare, Get, KeyValue, Op, Put, SessionLost, Store, TxnResult
-from quorate.core import Clock, QuorateError
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Clock, QuorateError
 
 GROUP_BYTES = 64 * 1024  # of what one group stores
 RESULTS_AT_ONCE = 12  # reported in one turn of the loop, because each may start a singleton

@@ -3,8 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from quorate.core import Clock, Pid
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Clock, Pid
 
 
 class Part(Protocol):

@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.core import (
+    Backlog,
     Busy,
     CallCycle,
     CalleeExited,
@@ -39,7 +40,6 @@ from quorate.core import (
 )
 from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.cell import NOT_INLINE
-from quorate.registry.backlog import Backlog
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory

@@ -9,8 +9,7 @@ from math import inf
 from typing import Any
 
 from quorate.consensus import Store, StoreError
-from quorate.core import ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.entities.singleton import Singleton, state_types
 from quorate.registry.entities.versions import Versioned

@@ -11,8 +11,7 @@ from math import inf
 from typing import Any
 
 from quorate.consensus import Store
-from quorate.core import Pid, ProcessNode, Ref
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Pid, ProcessNode, Ref
 from quorate.registry.entities.singleton_partition import SingletonPartition
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import singletons_partition

@@ -11,8 +11,7 @@ from contextlib import suppress
 from itertools import islice
 
 from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, present, unchanged
-from quorate.core import Subject, sleep, timeout
-from quorate.registry.backlog import Backlog
+from quorate.core import Backlog, Subject, sleep, timeout
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
 

@@ -25,12 +25,11 @@ from quorate.consensus.state.commands import CloseSession, OpenSession, Request,
 from quorate.consensus.state.machine import SWEEP_KEYS, StoreMachine
 from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
-from quorate.core import Dependents, Pid, Process, ProcessControl
+from quorate.core import Backlog, Dependents, Pid, Process, ProcessControl
 from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim, Durable
-from quorate.registry.backlog import Backlog
 from quorate.registry.entities.held_process import Handed
 from quorate.registry.entities.pacer import Pacer
 from quorate.registry.names.strong import StrongNames

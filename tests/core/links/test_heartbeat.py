@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.links.backoff import Backoff
 from quorate.core.links.heartbeat import Heartbeat, HeartbeatAction
+from quorate.core.runtime.backoff import Backoff
 
 
 def test_a_peer_that_speaks_lives_for_ever() -> None:

@@ -10,10 +10,9 @@ from typing import Any, ClassVar, TypeVar
 import pytest
 
 from quorate import CallerError, Durable, Node, ProcessConfig, Singleton
-from quorate.core import sleep
+from quorate.core import Backlog, sleep
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
-from quorate.registry.backlog import Backlog
 from quorate.registry.placement import departures
 from quorate.registry.records import keys
 from quorate.registry.singletons import member_record, service

@@ -6,9 +6,8 @@ from typing import Any, ClassVar
 import pytest
 
 from quorate.consensus import OutcomeUnknown
-from quorate.core import CallError, Pid, Ref
+from quorate.core import Backlog, CallError, Pid, Ref
 from quorate.registry import ClaimLost, Name, Singleton
-from quorate.registry.backlog import Backlog
 from quorate.registry.records.keys import encode_name
 from quorate.registry.records.parking import ParkedState, Parking, encode_parked
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest

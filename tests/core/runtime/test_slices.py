@@ -2,8 +2,10 @@
 
 import asyncio
 
+import pytest
+
 from quorate.core import SLICE_S
-from quorate.registry.backlog import AT_ONCE, Backlog
+from quorate.core.runtime.slices import AT_ONCE, Backlog, slices
 from tests.support import ManualClock, run
 
 
@@ -81,5 +83,20 @@ def test_a_turn_ends_after_some_milliseconds_even_if_few_acts_are_done() -> None
         assert done == [0, 1, 2]
         await asyncio.sleep(0)
         assert done == [0, 1, 2, 3, 4, 5]
+
+    run(main())
+
+
+@pytest.mark.parametrize(("count", "sizes"), [(0, []), (2, [2]), (3, [3]), (7, [3, 3, 1])])
+def test_each_slice_has_its_own_turn_of_the_loop(count, sizes) -> None:
+    async def main() -> None:
+        turns, seen = [], []
+        async for some in slices(range(count), 3):
+            assert len(turns) == len(seen)
+            seen.append(some)
+            asyncio.get_running_loop().call_soon(turns.append, None)
+        assert [len(some) for some in seen] == sizes
+        assert [item for some in seen for item in some] == list(range(count))
+        assert len(turns) == count // 3
 
     run(main())

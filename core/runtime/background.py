@@ -1,0 +1,52 @@
+"""The background tasks of one part of a node."""
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from contextvars import Context
+from typing import Any, TypeVar
+
+log = logging.getLogger("quorate")
+
+T = TypeVar("T")
+
+
+class BackgroundTasks:
+    """Runs coroutines until they end or `close` is called. They belong to no process, whichever one starts them.
+
+    A coroutine handles the errors that it expects. Any other is logged as a bug.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
+        self._closed = False
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run `work` in a new task. After `cancel` or `close`, it is cancelled before it begins."""
+        task = self._loop.create_task(work, context=Context())
+        self._tasks[task] = None
+        task.add_done_callback(self._ended)
+        if self._closed:
+            task.cancel()
+        return task
+
+    def cancel(self) -> None:
+        """Cancel all tasks, and those that start later."""
+        self._closed = True
+        for task in list(self._tasks):
+            task.cancel()
+
+    async def wait(self) -> None:
+        """Wait for the end of the tasks that run now. If the caller is cancelled, so are they."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def close(self) -> None:
+        """Cancel all tasks, and wait for their end."""
+        self.cancel()
+        await self.wait()
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
+        if not task.cancelled() and task.exception() is not None:
+            log.error("bug in quorate: %r failed", task.get_coro(), exc_info=task.exception())
