@@ -33,10 +33,9 @@ from .groups.groups import GroupMember, Groups
 from .groups.topic import Subscriber, Topic
 from .names.claim import Claim, ClaimRegained
 from .names.listing import Listed, names_page
-from .names.lookups import Page
 from .names.name_ref import NameRef
 from .names.registration import Entry, Name
-from .names.registry import Registered, Registry
+from .names.registry import Page, Registered, Registry
 from .namespace import Namespace
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member

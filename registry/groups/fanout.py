@@ -95,7 +95,7 @@ class _LocalGroup:
 
 
 class Fanout:
-    """See the module. Each node has one."""
+    """Sends what this node publishes, and fills the mailboxes of its own members. Each node has one."""
 
     def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
         self._kernel = node.kernel

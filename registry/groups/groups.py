@@ -8,7 +8,6 @@ A node sees the members on its own node immediately, and those on each node that
 a partition go on, each with its own members. A group exists while it has members.
 """
 
-import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
@@ -30,6 +29,7 @@ from quorate.core import (
     call_all,
     method_name,
     node_itself,
+    slices,
 )
 from quorate.hashing import hash64
 from quorate.registry.local import local_cell
@@ -170,12 +170,11 @@ class Groups:
         head = encode_prefix(prefix, self._namespace)
         found: dict[bytes, object] = {}
         keys = chain.from_iterable([list(rows.groups) for rows in self._replicator.visible])
-        for count, key in enumerate(keys, 1):
-            if key.startswith(head):
-                with suppress(DecodeError):  # from a faulty peer
-                    found[key] = unqualified(self._namespace, decode_name(key))
-            if count % NAMES_SLICE == 0:
-                await asyncio.sleep(0)
+        async for some in slices(keys, NAMES_SLICE):
+            for key in some:
+                if key.startswith(head):
+                    with suppress(DecodeError):  # from a faulty peer
+                        found[key] = unqualified(self._namespace, decode_name(key))
         return [found[key] for key in sorted(found)]
 
     def watch(self, group: Group) -> Changes[GroupMember]:

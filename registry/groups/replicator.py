@@ -81,9 +81,9 @@ class _Peer:
 
 
 class Replicator:
-    """See the module. `listed`: whether this node is a member, and not a client or a hidden node.
+    """The rows that one node sees.
 
-    `contacts` are the nodes through which it finds its cluster.
+    `listed`: whether this node is a member, and not a client or a hidden node. `contacts` are the nodes through which it finds its cluster.
     """
 
     def __init__(

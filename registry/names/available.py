@@ -16,7 +16,7 @@ import heapq
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
-from itertools import chain, islice
+from itertools import chain
 from operator import itemgetter
 
 from quorate.core import (
@@ -31,6 +31,7 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     sleep,
+    slices,
 )
 from quorate.registry.errors import ConflictLost, NameTaken
 from quorate.registry.groups.changes import Snapshot, Watchers
@@ -40,8 +41,7 @@ from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
 
-from .claim import Claim
-from .held import Held, report_lost
+from .claim import Claim, Held, report_lost
 from .registration import Entry, RegistrationRequest
 
 SLICE = 1000  # names examined in one turn of the loop
@@ -98,12 +98,10 @@ class AvailableNames:
         """The first `limit` owners whose keys are greater than `after`. The rows are not sorted, so this examines all."""
         await self._replicator.refresh()
         found: list[tuple[bytes, Row]] = []
-        rest = self._all(prefix)
-        while some := list(islice(rest, SLICE)):
+        async for some in slices(self._all(prefix), SLICE):
             found += [(key, row) for key, row in some if row is not None and key > after]
             if len(found) > 2 * limit:
                 found = heapq.nsmallest(limit, found, key=itemgetter(0))
-            await asyncio.sleep(0)
         return sorted(found, key=itemgetter(0))[:limit]
 
     def living(self, row: Row | None) -> Entry | None:

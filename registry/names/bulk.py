@@ -2,11 +2,10 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from itertools import islice
 from typing import cast
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
-from quorate.core import QuorateError
+from quorate.core import QuorateError, slices
 
 from .claim import Claim
 from .name_ref import Address, Names
@@ -41,7 +40,7 @@ class BulkRegistration:
         return cast("list[Result]", self._results)
 
     async def _work(self) -> None:
-        while group := list(islice(self._wanted, GROUP)):
+        async for group in slices(self._wanted, GROUP):
             by_scope: dict[Scope, dict[int, tuple[bytes, RegistrationRequest]]] = {}
             for index, one in enumerate(group, len(self._results)):
                 if isinstance(one, QuorateError):
@@ -52,7 +51,6 @@ class BulkRegistration:
                     by_scope.setdefault(scope, {})[index] = key, asked
             for scope, wanted in by_scope.items():
                 await self._register(scope, wanted)
-            await asyncio.sleep(0)
 
     async def _register(self, scope: Scope, wanted: dict[int, tuple[bytes, RegistrationRequest]]) -> None:
         names = self._scopes[scope]

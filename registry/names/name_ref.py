@@ -140,7 +140,7 @@ Held = deque[_HeldCast | asyncio.Event]
 
 
 class NameRouter:
-    """See the module. Each node has one."""
+    """Carries calls and casts by name to the owner, and serves those of other nodes. Each node has one."""
 
     def __init__(self, node: ProcessNode, scopes: Mapping[Scope, Names], tasks: BackgroundTasks) -> None:
         self.kernel = node.kernel

@@ -1,4 +1,4 @@
-"""Name records, and what the store's reply means for a registration. Pure.
+"""Names, their records in the store, and the registrations whose outcome is unknown. Pure.
 
 The store is the authority over the owners of names. A node is the authority over whether its own processes are
 alive, and over which sessions it has given up.
@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
-from quorate.consensus import KeyValue, TxnResult
+from quorate.consensus import KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, EncodeError, GenServer, Pid, record, split
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name, qualified
@@ -125,69 +125,9 @@ def decode_entry(codec: Codec, item: KeyValue) -> Entry:
     raise DecodeError(f"{item.key!r} does not hold a name record")
 
 
-@record(frozen=True, slots=True)
-class Won:
-    """The process has owned the name since `fence`, through the registration with the number `attempt`."""
-
-    fence: int
-    attempt: int
-
-
-@record(frozen=True, slots=True)
-class Replace:
-    """The owner is dead, or its session was given up by this node. Remove its record, then try again."""
-
-    fence: int
-
-
-@record(frozen=True, slots=True)
-class Taken:
-    """Another process owns the name."""
-
-    owner: Entry
-
-
-@record(frozen=True, slots=True)
-class OfSingleton:
-    """A singleton has the name."""
-
-
-@record(frozen=True, slots=True)
-class Gone:
-    """The name was taken a moment ago, and is free now: try again."""
-
-
-Decision = Won | Replace | Taken | OfSingleton | Gone
-
-
 def fence_of(item: KeyValue | None) -> int:
     """The fence of the owner in a name record; 0 if there is none."""
     return 0 if item is None else item.create_revision
-
-
-def decide(
-    codec: Codec, result: TxnResult, pid: Pid, session: int, attempt: int, has_ended: Callable[[Pid], bool]
-) -> Decision:
-    """Interpret the store's reply to the registration of `pid` under `session` with the number `attempt`.
-
-    If the transaction succeeded, `result` ends with the new record. Otherwise it has the record of a
-    singleton with that name, if any, and the owner's record. `has_ended` says whether a process, on any node,
-    is known to be dead.
-    """
-    item = result.results[-1]
-    if not result.succeeded and result.results[0] is not None:
-        return OfSingleton()
-    if item is None:
-        return Gone()
-    if result.succeeded:
-        return Won(item.create_revision, attempt)
-    owner = decode_entry(codec, item)
-    if owner.pid == pid and owner.session == session:
-        return Won(owner.fence, owner.attempt)
-    ours = (owner.pid.node, owner.pid.creation) == (pid.node, pid.creation)
-    if has_ended(owner.pid) or (ours and owner.session < session):
-        return Replace(owner.fence)  # dead, or registered in a session that this node has given up
-    return Taken(owner)
 
 
 @dataclass(slots=True, eq=False)

@@ -1,4 +1,4 @@
-"""The strong scope: names with one owner each in the whole cluster. The shell around `registration.py`, over the store.
+"""The strong scope: names with one owner each in the whole cluster.
 
 The store is the authority over names. A node writes only for its own processes, in its session. It removes a name as soon
 as its process is dead, and replaces another owner only if that is known to be dead.
@@ -11,6 +11,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from quorate.consensus import (
     OPS_LIMIT,
@@ -32,37 +33,34 @@ from quorate.consensus import (
 from quorate.core import (
     BackgroundTasks,
     Backlog,
+    DecodeError,
     EncodeError,
     Pid,
     ProcessNode,
     QuorateError,
+    Ref,
     TooLarge,
     sleep,
+    timeout,
 )
 from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
+from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import NAMES
-from quorate.registry.session import session_id
+from quorate.registry.records.keys import NAMES, decode_name
 
-from .claim import Claim, ClaimRegained
-from .held import Held, report_lost
+from .claim import Claim, ClaimRegained, Held, report_lost
 from .registration import (
     Doubt,
     Doubts,
-    Gone,
-    OfSingleton,
+    Entry,
     RegistrationRequest,
-    Replace,
-    Taken,
-    Won,
-    decide,
+    decode_entry,
     encode_record,
     fence_of,
     want_key_of,
 )
 from .removals import Removals
-from .strong_reads import StrongReads
 from .turns import Line, Turns
 
 log = logging.getLogger("quorate.registry")
@@ -71,16 +69,24 @@ log = logging.getLogger("quorate.registry")
 UNSETTLED = (OutcomeUnknown, asyncio.CancelledError, GeneratorExit)
 _UNENCODABLE = suppress(EncodeError, TooLarge)
 RETRY_S = 0.2
+SESSION_WAIT_S = 5.0
 GROUP = OPS_LIMIT // 2  # names in one transaction, each with two conditions
 GROUP_BYTES = 256 * 1024
 SLICE = 500  # names handled in one turn of the loop: a few milliseconds
 
 
-class StrongNames(StrongReads):
+class StrongNames:
     """The strong names of one node. `Registry` describes the operations."""
 
     def __init__(self, node: ProcessNode, store: Store, tasks: BackgroundTasks) -> None:
-        super().__init__(node, store)
+        self.watchers = Watchers()
+        self.refs: dict[str | None, Ref[Any]] = {}  # results of `Registry.peek`, until their names change
+        self.age_s = store.age_s
+        self._node = node
+        self._kernel = node.kernel
+        self._codec = node.kernel.codec
+        self._store = store
+        self._cache: dict[bytes, tuple[KeyValue, Entry]] = {}
         self._tasks = tasks
         self._clock = node.runtime.clock
         self._turns = Turns(self._clock)  # of the operations on each name
@@ -96,13 +102,56 @@ class StrongNames(StrongReads):
         self._watch = store.watch(NAMES, self._seen)
         self._session_watch = store.session.subscribe(self._session_changed)
 
+    # Reading
+
+    async def lookup(self, key: bytes, timeout_s: float | None = None) -> Entry | None:
+        return self.living(await self._store.get(key, timeout_s=timeout_s))
+
+    def peek_owner(self, key: bytes) -> Pid | None:
+        entry = self.living(self._store.peek(key).value)
+        return None if entry is None else entry.pid
+
+    async def snapshot(self, prefix: bytes, timeout_s: float | None = None) -> Snapshot:
+        items = await self._store.range(prefix, timeout_s=timeout_s)
+        return ((item.key, item) for item in items), items.revision
+
+    def peek_all(self, prefix: bytes) -> list[Entry]:
+        return [
+            entry for item in self._store.peek_range(prefix).value if (entry := self.living(item)) is not None
+        ]
+
+    async def page(
+        self, prefix: bytes, after: bytes, limit: int, timeout_s: float | None
+    ) -> list[tuple[bytes, KeyValue]]:
+        """The first `limit` records whose keys are greater than `after`."""
+        return [
+            (item.key, item) for item in await self._store.page(prefix, after, limit, timeout_s=timeout_s)
+        ]
+
+    def living(self, item: KeyValue | None) -> Entry | None:
+        entry = None if item is None else self.entry(item)
+        return None if entry is None or self._kernel.has_ended(entry.pid) else entry
+
+    def entry(self, item: KeyValue) -> Entry | None:
+        cached = self._cache.get(item.key)
+        if cached is not None and cached[0] is item:
+            return cached[1]
+        try:
+            entry = decode_entry(self._codec, item)
+        except DecodeError as error:
+            log.error("cannot decode the record %r, so look-ups treat the name as free: %s", item.key, error)
+            return None
+        if self._store.peek(item.key).value is item:  # otherwise nothing would ever remove it
+            self._cache[item.key] = (item, entry)
+        return entry
+
     # Registering
 
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
         pid, asked = asked.pid, self._kept(asked)
         call = next(self._attempts)
         await self._session_id(timeout_s)
-        async with self._turns.take(key, timeout_s) as line:
+        with await self._turns.take(key, timeout_s) as line:
             local_cell(self._kernel, pid)  # it may have died while this call waited
             attempt, fence = line.seen
             owner = self.living(self._store.peek(key).value) if attempt > call else None
@@ -119,8 +168,9 @@ class StrongNames(StrongReads):
     ) -> list[Claim | QuorateError | None]:
         """Register up to `GROUP` names that seem free in one transaction. None in the result: `register` that one instead."""
         results: list[Claim | QuorateError | None] = [None] * len(wanted)
-        session = self._store.session.id or await self._session_id(timeout_s)
+        session = await self._session_id(timeout_s)
         group: list[tuple[int, Put, Doubt[RegistrationRequest]]] = []
+        lines: list[Line] = []
         size_bytes = 0
         try:
             for index, (key, asked) in enumerate(wanted):
@@ -133,7 +183,7 @@ class StrongNames(StrongReads):
                         group.append(
                             (index, Put(key, value, session), Doubt(attempt, session, self._kept(asked)))
                         )
-                        self._turns.take_free(key)
+                        lines.append(self._turns.take_free(key))
             outcome = await self._put_all(group, timeout_s) if group else None
             for index, put, doubt in group:
                 if isinstance(outcome, int):
@@ -144,8 +194,8 @@ class StrongNames(StrongReads):
                 else:
                     results[index] = outcome
         finally:
-            for _, put, _ in group:
-                self._turns.release(put.key)
+            for line in lines:
+                line.release()
         return results
 
     async def _put_all(
@@ -178,7 +228,7 @@ class StrongNames(StrongReads):
         while True:
             attempt = next(self._attempts)
             value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
-            session = self._store.session.id or await self._session_id(timeout_s)
+            session = await self._session_id(timeout_s)
             put = Put(key, value, session)
             try:
                 result = await self._store.txn(
@@ -189,35 +239,38 @@ class StrongNames(StrongReads):
             except UNSETTLED:
                 self._doubt(key, Doubt(attempt, session, asked))
                 raise
-            match decide(self._codec, result, asked.pid, session, attempt, self._kernel.has_ended):
-                case Won(fence, winner) if (
-                    winner != attempt and fence_of(self._store.peek(key).value) != fence
+            if not result.succeeded and result.results[0] is not None:
+                raise SingletonConflict(
+                    f"{asked.term!r} is the name of a singleton, so the process was not registered; choose another "
+                    "name, or get the singleton with `node.singleton`"
+                )
+            if (item := result.results[-1]) is None:
+                continue  # the name was taken a moment ago, and is free now
+            fence, winner = item.create_revision, attempt
+            if not result.succeeded:
+                owner = decode_entry(self._codec, item)
+                if (owner.pid, owner.session) == (asked.pid, session):
+                    winner = owner.attempt
+                elif self._kernel.has_ended(owner.pid) or (
+                    self._is_here(owner.pid) and owner.session < session
                 ):
-                    pass  # an earlier registration, which was removed before the reply came
-                case Won(fence, winner) if self._removals.has(key, fence):
-                    await self._remove(key, fence, timeout_s)
-                case Won(fence, winner):
-                    self._doubts.settle(key, winner)
-                    claim = self._won(key, asked, winner, fence, session)
-                    if (
-                        again
-                        or winner == attempt
-                        or await self._update(key, self._held[key], asked, timeout_s)
-                    ):
-                        line.seen = attempt, fence
-                        return claim
-                case Replace(fence):
-                    await self._remove(key, fence, timeout_s)
-                case Gone():
-                    pass
-                case Taken(owner):
-                    line.seen = attempt, owner.fence
-                    raise NameTaken(asked.term, owner.pid, owner.fence)
-                case OfSingleton():
-                    raise SingletonConflict(
-                        f"{asked.term!r} is the name of a singleton, so the process was not registered; choose another "
-                        "name, or get the singleton with `node.singleton`"
-                    )
+                    await self._remove(
+                        key, fence, timeout_s
+                    )  # dead, or of a session that this node has given up
+                    continue
+                else:
+                    line.seen = attempt, fence
+                    raise NameTaken(asked.term, owner.pid, fence)
+            if winner != attempt and fence_of(self._store.peek(key).value) != fence:
+                continue  # an earlier registration, which was removed before the reply came
+            if self._removals.has(key, fence):
+                await self._remove(key, fence, timeout_s)
+                continue
+            self._doubts.settle(key, winner)
+            claim = self._won(key, asked, winner, fence, session)
+            if again or winner == attempt or await self._update(key, self._held[key], asked, timeout_s):
+                line.seen = attempt, fence
+                return claim
 
     async def _remove(self, key: bytes, fence: int, timeout_s: float | None) -> None:
         """Remove the record of a dead owner, if it is still there. Raises `NoQuorum`."""
@@ -262,7 +315,7 @@ class StrongNames(StrongReads):
         return False
 
     async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
-        async with self._turns.take(key):
+        with await self._turns.take(key):
             held = self._held.get(key)
             if held is None or held.claim.pid != pid:
                 return False
@@ -288,7 +341,7 @@ class StrongNames(StrongReads):
         return replace(asked, metadata=self._codec.decode(self._codec.encode(asked.metadata)))
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
-        async with self._turns.take(key, timeout_s):
+        with await self._turns.take(key, timeout_s):
             if key in self._doubts:  # the name may belong to a process of this node
                 item = await self._store.get(key, timeout_s=timeout_s)
                 if item is not None:
@@ -335,7 +388,12 @@ class StrongNames(StrongReads):
 
     def _seen(self, events: Sequence[Event]) -> None:
         for event in events:
-            self._changed(event)
+            if self.refs and isinstance(term := decode_name(event.key[len(NAMES) :]), str):
+                self.refs.pop(term, None)
+            if event.now is None:
+                self._cache.pop(event.key, None)
+            if self.watchers:
+                self.watchers.changed(event.key, event.now, event.revision)
             held = self._held.get(event.key)
             if (
                 held is not None
@@ -410,7 +468,7 @@ class StrongNames(StrongReads):
 
     async def _regain(self, key: bytes, held: Held) -> None:
         if not self._turns.is_taken(key):  # otherwise the program itself registers the name, or gives it up
-            async with self._turns.take(key) as line:
+            with await self._turns.take(key) as line:
                 if self._to_regain.get(key) is not held or await self._try_to_regain(key, held, line):
                     return
         await sleep(self._clock, RETRY_S)
@@ -460,8 +518,7 @@ class StrongNames(StrongReads):
 
     def _resolve_doubt(self, item: KeyValue) -> None:
         entry = self.entry(item)
-        mine = (self._node.name, self._node.creation)
-        if entry is None or (entry.pid.node, entry.pid.creation) != mine:
+        if entry is None or not self._is_here(entry.pid):
             return  # another node's attempt may have the same number
         doubt = self._doubts.settle(item.key, entry.attempt)
         if doubt is None:
@@ -489,10 +546,9 @@ class StrongNames(StrongReads):
 
     def _hold(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
         pid = asked.pid
-        before, lost = self._held.get(key), self._to_regain.get(key)
-        if before is not None:  # its loss has not been noticed yet
+        if (before := self._held.get(key)) is not None:  # its loss has not been noticed yet
             self._lose(key, before)
-            lost = self._to_regain.get(key)
+        lost = self._to_regain.get(key)
         claim = Claim(asked.term, pid, fence, self._store.session, session, key)
         if lost is not None and lost.claim.pid == pid:
             del self._to_regain[key]
@@ -520,6 +576,9 @@ class StrongNames(StrongReads):
 
     # Processes
 
+    def _is_here(self, pid: Pid) -> bool:
+        return (pid.node, pid.creation) == (self._node.name, self._node.creation)
+
     def _is_dead_here(self, pid: Pid) -> bool:
         """Whether a process that was registered on this node is dead."""
         return pid.serial not in self._kernel.cells
@@ -532,7 +591,25 @@ class StrongNames(StrongReads):
 
         self._backlog.add(give_up, self._owners.pop(pid.serial, ()))
 
-    # Internal
+    # The session
 
     async def _session_id(self, timeout_s: float | None) -> int:
-        return await session_id(self._store, self._node, timeout_s)
+        """Return the node's session, as soon as it has one. Raises `NoQuorum` after `timeout_s` (default 5) seconds."""
+        if self._store.session.id:
+            return self._store.session.id
+        opened: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        def changed(session: int, is_open: bool) -> None:
+            if is_open and not opened.done():
+                opened.set_result(session)
+
+        subscription = self._store.session.subscribe(changed)
+        try:
+            async with timeout(self._clock, SESSION_WAIT_S if timeout_s is None else timeout_s):
+                return await opened
+        except TimeoutError:
+            raise NoQuorum(
+                "this node has no session, because the store does not respond; nothing was registered"
+            ) from None
+        finally:
+            subscription.cancel()

@@ -30,7 +30,7 @@ PAUSE_S = 0.02
 
 
 class Controller:
-    """See the module."""
+    """Tells the planner what has changed, and writes its assignments to the store."""
 
     def __init__(
         self,

@@ -15,7 +15,7 @@ LOOK_S = 0.01
 
 
 class Departures:
-    """See the module. `backlog` has the entities that wait to be stopped, also for other reasons than a move."""
+    """Admits moves in order. `backlog` has the entities that wait to be stopped, also for other reasons than a move."""
 
     def __init__(self, clock: Clock, backlog: Backlog) -> None:
         self._clock = clock

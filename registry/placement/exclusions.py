@@ -10,6 +10,8 @@ Each node builds this table from the start failures in the store, so it survives
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 
+from quorate.core import backoff_s
+
 TRIES = 3
 FIRST_S = 120.0
 LONGEST_S = 3600.0
@@ -22,11 +24,11 @@ Start = tuple[str, int]
 
 @dataclass(slots=True)
 class _Failures:
-    """The failures of one singleton on one node, which is excluded for `pause_s` seconds, until `until`."""
+    """The failures of one singleton on one node, which is excluded until `until`."""
 
     tries: int = 0
     until: float = 0.0
-    pause_s: float = 0.0
+    exclusions: int = 0
 
 
 @dataclass(slots=True)
@@ -38,7 +40,7 @@ class _Record:
 
 
 class Exclusions:
-    """See the module. `now` is in seconds and never decreases."""
+    """The excluded nodes of all singletons. `now` is in seconds and never decreases."""
 
     def __init__(self) -> None:
         self._records: dict[bytes, _Record] = {}
@@ -54,8 +56,8 @@ class Exclusions:
         if now < failures.until:
             return  # an excluded node is tried only if the singleton starts nowhere
         if failures.tries >= TRIES:
-            failures.pause_s = min(2 * failures.pause_s, LONGEST_S) or FIRST_S
-            failures.until = now + failures.pause_s
+            failures.until = now + backoff_s(failures.exclusions, FIRST_S, LONGEST_S)
+            failures.exclusions += 1
             heappush(self._ends, (failures.until, name))
         else:
             failures.until = now

@@ -61,7 +61,7 @@ def left_by(name: bytes) -> list[Op]:
 
 
 class Wants:
-    """See the module."""
+    """Adds, changes and removes the specs of singletons and partitions."""
 
     def __init__(self, node: ProcessNode, store: Store, directory: Directory) -> None:
         self._node = node

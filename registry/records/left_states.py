@@ -13,8 +13,8 @@ from .keys import CHECKPOINTS, HISTORIES, MEMBERS, OWNERS
 from .members import decode_member, member_key
 from .parking import ParkedState, Parking
 from .singleton_records import History, decode_history, decode_owner, encode_history, states_on_nodes
-from .state_files import DIRECTORY, write_file
-from .unlisted import read_file, unlisted_paths
+from .state_files import DIRECTORY, read_file, write_file
+from .unlisted import unlisted_paths
 
 
 class LeftStates:

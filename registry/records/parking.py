@@ -24,7 +24,7 @@ import crc32c
 from quorate.core import DecodeError, Disk, File, pack, unpack
 
 from .singleton_records import CHECKPOINT_BYTES
-from .state_files import DIRECTORY, StateFile, StateFiles, write_file
+from .state_files import DIRECTORY, StateFile, StateFiles, read_file, write_file
 
 log = logging.getLogger("quorate.registry")
 
@@ -447,23 +447,13 @@ class Parking:
         if self._keeps_files:
             self._files.keep_unused()
             self._keeps_files = False
-        file = disk.open(f"{PATH}.damaged", create=True)
-        try:
-            file.truncate(0)
-            file.append(self._damaged)
-            await file.sync()
-        finally:
-            file.close()
+        await write_file(disk, f"{PATH}.damaged", self._damaged)
         self._damaged = b""
 
     def _load(self, disk: Disk) -> None:
         if not disk.exists(PATH):
             return
-        file = disk.open(PATH)
-        try:
-            data = file.read(0, file.size())
-        finally:
-            file.close()
+        data = read_file(disk, PATH)
         assert self._files is not None
         cut_off = False
         found: dict[Key, tuple[ParkedState, Files]] = {}

@@ -4,7 +4,7 @@ A file is complete and durable before a record of `parking.py` refers to it, and
 """
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import NamedTuple
 
 import crc32c
@@ -28,30 +28,29 @@ class StateFile(NamedTuple):
         return f"{DIRECTORY}/{self.number}{SUFFIX}"
 
 
+def read_file(disk: Disk, path: str) -> bytes:
+    """Raises `OSError`."""
+    with closing(disk.open(path)) as file:
+        return file.read(0, file.size())
+
+
 async def write_file(disk: Disk, path: str, data: bytes) -> int:
     """Write a file in slices, and make it durable. Returns its CRC-32C. Raises `OSError`, and then leaves no file."""
+    checksum = 0
     try:
-        return await _write_slices(disk, path, data)
+        with closing(disk.open(path, create=True)) as file:
+            file.truncate(0)
+            for start in range(0, len(data), SLICE_BYTES):
+                piece = data[start : start + SLICE_BYTES]
+                file.append(piece)
+                checksum = crc32c.crc32c(piece, checksum)
+                await (asyncio.sleep(0) if (start + SLICE_BYTES) % SYNC_BYTES else file.sync())
+            await file.sync()
+        await disk.sync_dir(DIRECTORY)
     except OSError:
         with suppress(OSError):  # it may have filled the disk
             disk.remove(path)
         raise
-
-
-async def _write_slices(disk: Disk, path: str, data: bytes) -> int:
-    checksum = 0
-    file = disk.open(path, create=True)
-    try:
-        file.truncate(0)
-        for start in range(0, len(data), SLICE_BYTES):
-            piece = data[start : start + SLICE_BYTES]
-            file.append(piece)
-            checksum = crc32c.crc32c(piece, checksum)
-            await (asyncio.sleep(0) if (start + SLICE_BYTES) % SYNC_BYTES else file.sync())
-        await file.sync()
-    finally:
-        file.close()
-    await disk.sync_dir(DIRECTORY)
     return checksum
 
 
@@ -100,11 +99,7 @@ class StateFiles:
                 return data
         if not self._disk.exists(wanted.path):
             raise DecodeError(f"{wanted.path} is missing")
-        file = self._disk.open(wanted.path)
-        try:
-            data = file.read(0, file.size())
-        finally:
-            file.close()
+        data = read_file(self._disk, wanted.path)
         if crc32c.crc32c(data) != wanted.checksum:
             raise DecodeError(f"the checksum of {wanted.path} is wrong")
         self._written[id(data)] = data, wanted
@@ -116,14 +111,11 @@ class StateFiles:
         self._written = {id(data): self._written[id(data)] for data in states if id(data) in self._written}
         unused = self._take_unused()
         for path in unused:
-            file = self._disk.open(path)
-            try:
+            with closing(self._disk.open(path)) as file:
                 # Freeing a large file in one step would block the loop.
                 for size in reversed(range(0, file.size(), SYNC_BYTES)):
                     file.truncate(size)
                     await asyncio.sleep(0)
-            finally:
-                file.close()
             self._disk.remove(path)
         return bool(unused)
 

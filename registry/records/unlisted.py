@@ -12,6 +12,7 @@ from quorate.core import DecodeError, Disk, unpack
 
 from .parking import ParkedState
 from .state_files import DIRECTORY
+from .state_files import read_file as read_file  # noqa: PLC0414 -- for the readers of these files
 
 RECEIVED = b"su/"
 _SUFFIX = ".parked"
@@ -21,15 +22,6 @@ _HEAD = struct.Struct(">II")
 def unlisted_paths(disk: Disk) -> list[str]:
     """The files, sorted by singleton and then by fence."""
     return [f"{DIRECTORY}/{name}" for name in disk.list(DIRECTORY) if name.endswith(_SUFFIX)]
-
-
-def read_file(disk: Disk, path: str) -> bytes:
-    """Raises `OSError`."""
-    file = disk.open(path)
-    try:
-        return file.read(0, file.size())
-    finally:
-        file.close()
 
 
 def decode_unlisted(data: bytes) -> ParkedState:

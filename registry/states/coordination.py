@@ -31,7 +31,7 @@ BUCKETS = 64  # another number would lose parts
 
 
 class CoordinationStates:
-    """A `StateStore`. See the module."""
+    """The default `StateStore`, which also keeps all reminders."""
 
     name = "the coordination store"
 

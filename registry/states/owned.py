@@ -22,7 +22,7 @@ from math import inf
 from typing import Any, Generic, Literal, TypeVar
 
 from quorate.consensus import Get, Put, Store, StoreError, present, unchanged
-from quorate.core import Clock, Subject, TooLarge, sleep, timeout
+from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
@@ -127,8 +127,9 @@ class Pending(Generic[T]):
 
 
 class Owned:
-    """See the module. `fence()` is that of the ownership, and `lasts()` says whether it may still act.
+    """The stored states and reminders of one ownership.
 
+    `fence()` is that of the ownership, and `lasts()` says whether it may still act.
     Results raise `ClaimLost` once it may not; a write may have happened then.
     """
 
@@ -335,7 +336,7 @@ class Owned:
         return Pending(self._stores.task(self._run(attempt, self._stores.clock.monotonic() + patience_s)))
 
     async def _run(self, attempt: Callable[[], Awaitable[T]], until: float) -> T | Exception:
-        clock, delay_s = self._stores.clock, FIRST_DELAY_S
+        clock, backoff = self._stores.clock, Backoff(FIRST_DELAY_S, MAX_DELAY_S)
         outcome: Literal["no", "unknown"] = "no"
         async with self._turn:
             while self.lasts():
@@ -355,8 +356,7 @@ class Owned:
                 else:
                     self._error = None
                     return result
-                await sleep(clock, delay_s)
-                delay_s = min(2 * delay_s, MAX_DELAY_S)
+                await sleep(clock, backoff.next_s())
         return ClaimLost(decode_name(self.name), self._ownership()).with_outcome(outcome)
 
     def _fence(self, era: int) -> Fence:

@@ -26,7 +26,7 @@ AT_ONCE = 100  # names in one round
 
 
 class Sweeper:
-    """See the module. Each node has one."""
+    """Watches for removed singletons, and deletes their data. Each node has one."""
 
     def __init__(self, stores: Stores) -> None:
         self._stores = stores

@@ -48,7 +48,7 @@ SAMPLE = 20  # owners that are looked for in a database without a record
 
 
 class Tenancy:
-    """See the module. Each node with a database has one. `task` runs a coroutine until the node stops."""
+    """Guards one node's use of a database. `task` runs a coroutine until the node stops."""
 
     def __init__(
         self,

@@ -12,15 +12,14 @@ Invariants:
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from math import inf
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store, StoreError, unchanged
-from quorate.core import ProcessNode, QuorateError, node_itself, sleep, timeout
+from quorate.core import BackgroundTasks, ProcessNode, QuorateError, node_itself, sleep, timeout
 from quorate.core.processes.calls import Request
 from quorate.registry.records.keys import sized
 from quorate.registry.records.txn_groups import TxnGroups
@@ -89,7 +88,7 @@ class Replicas:
 
 
 class VoterStates:
-    """A `StateStore`. See the module. `database` is for this node's replica; a member has none."""
+    """The `StateStore` on the voters' disks. `database` is for this node's replica; a member has none."""
 
     name = "the voters"
 
@@ -98,8 +97,8 @@ class VoterStates:
         self._database = database
         self._node, self._store = replicas.node, replicas.store
         self._clock = replicas.node.runtime.clock
-        self._groups = TxnGroups(self._store, self._clock, self._start)
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks = BackgroundTasks(replicas.node.kernel.loop)
+        self._groups = TxnGroups(self._store, self._clock, self._tasks.start)
         self._progress = Progress(0, False)  # of this node's replica
         self._problem = ""  # of the last attempt to keep it up
         self._unchecked: bytes | None = b""  # the first key whose row has not been read since the start
@@ -107,8 +106,8 @@ class VoterStates:
         if database is not None:
             self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
             self._node.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
-            self._start(self._keep_up(database))
-            self._start(self._keep_trimming())
+            self._tasks.start(self._keep_up(database))
+            self._tasks.start(self._keep_trimming())
 
     # The port
 
@@ -147,9 +146,7 @@ class VoterStates:
     async def close(self) -> None:
         for service in (_PROGRESS, _PAGE):
             self._node.kernel.services.pop(service, None)
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
         if self._database is not None:
             with suppress(TimeoutError):  # its disk may hang
                 async with timeout(self._clock, ASK_S):
@@ -256,7 +253,7 @@ class VoterStates:
 
         cluster = self._replicas.cluster()
         if cluster and request.args[0] == cluster:
-            self._start(reply())
+            self._tasks.start(reply())
         else:
             request.reply(None)
 
@@ -295,16 +292,6 @@ class VoterStates:
             store.txn([], old[start : start + OPS_LIMIT]) for start in range(0, len(old), OPS_LIMIT)
         ]
         await asyncio.gather(*deletions, return_exceptions=True)  # what is left is deleted in the next round
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._node.kernel.loop.create_task(work, context=Context())
-        self._tasks[task] = None
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        del self._tasks[task]
-        if not task.cancelled() and task.exception() is not None:
-            log.error("bug in quorate: %r failed", task.get_name(), exc_info=task.exception())
 
 
 def _replay(parts: dict[bytes, bytes], changes: Changes | None) -> None:
