@@ -20,7 +20,8 @@ from quorate.jepsen_like.checkers import check_evidence
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import RunRecord, Window
 from quorate.jepsen_like.runs.checking import Checked, check_run, guarded, told, unfinished
-from quorate.jepsen_like.runs.runner import AFTER_S, LATE_S, SERVED_MIN
+from quorate.jepsen_like.runs.runner import LATE_S, SERVED_MIN
+from quorate.jepsen_like.runs.spec import AFTER_S
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import carry_out, no_surprises

@@ -10,7 +10,7 @@ from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 from quorate.jepsen_like.report import RunSummary, document, summarise
 from quorate.jepsen_like.verdict import Outcome, Verdict, judge
 
-from .runner import RunSpec
+from .spec import RunSpec
 
 Which = Literal["none", "failing", "all"]
 

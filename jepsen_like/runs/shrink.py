@@ -17,7 +17,7 @@ from quorate.jepsen_like.nemesis import ddmin, shrink
 
 from .campaign import run_one
 from .results import Result
-from .runner import AFTER_S, RunSpec
+from .spec import AFTER_S, RunSpec
 
 RUNS = 400
 LIMIT_S = 120.0

@@ -14,7 +14,7 @@ from quorate.core import ConfigError, QuorateError
 
 from .campaign import quiet, run_one
 from .results import Keep, result_as_json
-from .runner import RunSpec
+from .spec import RunSpec
 
 
 def main() -> int:

@@ -21,7 +21,7 @@ from quorate.core import QuorateError
 from quorate.core.runtime.real import RealClock
 
 from .results import Keep, Result, lost, result_from_json
-from .runner import RunSpec
+from .spec import RunSpec
 
 CHILD = "quorate.jepsen_like.runs.worker"
 LOOK_S = 1.0  # how often overdue children are looked for

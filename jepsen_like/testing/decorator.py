@@ -18,7 +18,8 @@ from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.nemesis import Fault, describe, dump_plan, parse_plan
 from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
-from quorate.jepsen_like.runs.runner import TIME_S, WARM_UP_S, RunSpec
+from quorate.jepsen_like.runs.driver import WARM_UP_S
+from quorate.jepsen_like.runs.spec import TIME_S, RunSpec
 
 from .mistakes import kinds_text, require_list
 from .reports import Reports, fail, hints, reasons

@@ -4,30 +4,23 @@ The seed and the plan of faults determine a trial completely, if the body keeps 
 does not depend on pytest.
 """
 
-import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from quorate.core import RealClock
 from quorate.jepsen_like.checkers import served_during
-from quorate.jepsen_like.goals import Goals, collecting
+from quorate.jepsen_like.goals import Goals
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.nemesis import Fault, Nemesis, Plan, shrink
-from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord, Window
-from quorate.jepsen_like.runs.checking import unserved
-from quorate.jepsen_like.runs.owners import Owners, statuses
-from quorate.jepsen_like.runs.runner import (
-    ATTEMPTS,
-    LEADER_LOOK_S,
-    LIMIT_S,
-    SERVED_MIN,
-    WARM_UP_S,
-    RunSpec,
-    changed_leaders,
-)
-from quorate.jepsen_like.simulation import Simulation, simulate
+from quorate.jepsen_like.nemesis import Plan, shrink
+from quorate.jepsen_like.record import FaultRecord, RunRecord
+from quorate.jepsen_like.runs.checking import Checked, unserved
+from quorate.jepsen_like.runs.driver import Body, Run, drive
+from quorate.jepsen_like.runs.owners import statuses
+from quorate.jepsen_like.runs.runner import SERVED_MIN
+from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .clients import Clients
@@ -77,26 +70,8 @@ class Trial:
 
 def try_seed(scenario: Scenario, seed: int) -> Trial:
     """Run one seed. If its random faults prove nothing, repeat it with others, as a campaign does."""
-    spec = replace(scenario.spec, seed=seed)
-    if spec.plan is not None:
-        return try_plan(scenario, seed, spec.plan)
-    while True:
-        trial = try_plan(scenario, seed, spec.random_faults())
-        spec = replace(spec, attempt=spec.attempt + 1)
-        doubtful = [verdict.checker for verdict in trial.record.verdicts if not verdict.valid]
-        if doubtful != ["evidence"] or not trial.plan or spec.attempt == ATTEMPTS:
-            return trial
-
-
-def try_plan(scenario: Scenario, seed: int, plan: Plan) -> Trial:
-    """Run one seed with these faults."""
-    run = _Run(scenario, seed, plan)
-    with collecting() as goals:
-        try:
-            simulate(run.main, limit_s=scenario.spec.time_s + LIMIT_S)
-        except scenario.failures as error:
-            return Trial(seed, plan, run.record(goals, error), goals, error, run.warnings)
-    return Trial(seed, plan, run.record(goals, None), goals, None, run.warnings)
+    run = drive(replace(scenario.spec, seed=seed), partial(_TestBody, scenario))
+    return Trial(seed, run.body.spec.plan or (), run.record, run.goals, run.error, run.body.warnings)
 
 
 def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | None:
@@ -112,7 +87,7 @@ def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | No
         nonlocal smallest
         if smallest is not None and clock.monotonic() >= until_s:
             return False
-        again = try_plan(scenario, trial.seed, plan)
+        again = try_seed(replace(scenario, spec=replace(scenario.spec, plan=plan)), trial.seed)
         if again.symptom == trial.symptom:
             smallest = again
         return smallest is again
@@ -122,91 +97,55 @@ def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | No
     return smallest
 
 
-class _Run:
-    """A trial in progress."""
+class _TestBody(Body):
+    """The body of a test runs during the faults, and is judged by what it raises and returns."""
 
-    def __init__(self, scenario: Scenario, seed: int, plan: Sequence[Fault]) -> None:
+    def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
+        self.name, self.exports = scenario.name, scenario.exports
+        plan = spec.random_faults() if spec.plan is None else spec.plan
+        self.spec = replace(spec, plan=plan, order="seeded" if spec.seed % 2 else "fifo")
         self.warnings: tuple[str, ...] = ()
         self._scenario = scenario
-        self._seed = seed
-        self._plan = plan
-        self._history = History()
-        self._nemesis: Nemesis | None = None
-        self._faults: tuple[FaultRecord, ...] = ()
-        self._leaders: list[LeaderRecord] = []
-        self._owners = Owners()
         self._awaits = Awaits()
-        self._verdicts: list[Verdict] = []
-        self._windows: list[Window] = []
-        self._trace_hash = ""
+        self._returned: Checked = [], []
 
-    async def main(self) -> None:
-        spec, history = self._scenario.spec, self._history
-        async with Simulation(
-            seed=self._seed,
-            nodes=spec.nodes,
-            members=spec.members,
-            spares=spec.spares,
-            preset=spec.preset,
-            exports=self._scenario.exports,
-            order="seeded" if self._seed % 2 else "fifo",
-        ) as sim:
-            await sim.run_for(WARM_UP_S)
-            nemesis = self._nemesis = Nemesis(sim, self._plan, history)
-            clients = Clients(sim, history, sim.now + spec.time_s)
-            self._awaits.watch("clients", clients, "call", "insist", "repeat")
-            self._awaits.watch("nemesis", nemesis, "heal_all")
-            faults = asyncio.create_task(nemesis.run(), name="nemesis")
-            watching = asyncio.create_task(self._watch(sim), name="leaders")
-            await sim.run_for(_MOMENT_S)  # `heal_all` can end only the faults that the nemesis has scheduled
-            try:
-                given = dict(zip(ARGUMENTS, (sim, nemesis, history, clients), strict=True))
-                if (returned := await self._scenario.body(given)) is not None:
-                    self._verdicts, self._windows = verdicts_in(returned, "what a test returns")
-                if self._plan:
-                    await nemesis.heal_all()
-                await faults
-            finally:
-                watching.cancel()
-                self._faults, self._trace_hash = nemesis.records, sim.trace_hash()
-                self.warnings = tuple(
-                    f"the singleton {one.name!r}: {one.error}" for _, one in statuses(sim) if one.error
-                )
+    async def play(self, run: Run[Body]) -> None:
+        sim, nemesis = run.sim, run.nemesis
+        clients = Clients(sim, run.history, sim.now + self.spec.time_s)
+        self._awaits.watch("clients", clients, "call", "insist", "repeat")
+        self._awaits.watch("nemesis", nemesis, "heal_all")
+        faults = run.inject()
+        run.watch()
+        await sim.run_for(_MOMENT_S)  # `heal_all` can end only the faults that the nemesis has scheduled
+        try:
+            given = dict(zip(ARGUMENTS, (sim, nemesis, run.history, clients), strict=True))
+            if (returned := await self._scenario.body(given)) is not None:
+                self._returned = verdicts_in(returned, "what a test returns")
+            if self.spec.plan:
+                await nemesis.heal_all()
+            await faults
+        finally:
+            self.warnings = tuple(
+                f"the singleton {one.name!r}: {one.error}" for _, one in statuses(sim) if one.error
+            )
 
-    async def _watch(self, sim: Simulation) -> None:
-        leads = dict.fromkeys(sim.names, 0)
-        while True:
-            self._leaders += changed_leaders(sim, leads)
-            self._owners.look(sim)
-            await sim.run_for(LEADER_LOOK_S)
+    def fails_by(self, error: BaseException) -> bool:
+        return isinstance(error, self._scenario.failures)
 
-    def record(self, goals: Goals, error: BaseException | None) -> RunRecord:
-        verdicts = [judge_body(error)]
+    def check(self, run: Run[Body]) -> Checked:
+        returned, windows = self._returned
+        verdicts = [judge_body(run.error)]
         if forgotten := self._awaits.forgotten():
             verdicts.append(judge("await", forgotten, 1, "the calls of the test"))
-        verdicts += self._verdicts
-        if (broken := goals.broken()) is not None:
-            verdicts.append(broken)
-        if self._nemesis is not None and self._nemesis.findings:
-            verdicts.append(judge("nodes", self._nemesis.findings, 1, "events that no fault explains"))
-        if error is None and (doubts := unserved(self._history)):
+        verdicts += returned
+        if run.error is None and (doubts := unserved(run.history)):
             verdicts.append(judge("evidence", [], 0, "nothing was tested", doubts=doubts))
-        elif error is None and self._plan:
-            verdicts.append(_evidence(self._history, self._faults))
-        spec = self._scenario.spec
-        return RunRecord(
-            workload=self._scenario.name,
-            seed=self._seed,
-            nodes=spec.names,
-            time_s=spec.time_s,
-            history=self._history,
-            verdicts=tuple(verdicts),
-            faults=self._faults,
-            leaders=tuple(self._leaders),
-            owners=self._owners.records,
-            windows=tuple(self._windows),
-            trace_hash=self._trace_hash,
-        )
+        elif run.error is None and self.spec.plan:
+            verdicts.append(_evidence(run.history, run.faults))
+        return verdicts, windows
+
+    def proves_nothing(self, record: RunRecord) -> bool:
+        return [verdict.checker for verdict in record.verdicts if not verdict.valid] == ["evidence"]
 
 
 def judge_body(error: BaseException | None) -> Verdict:

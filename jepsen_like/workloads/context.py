@@ -190,8 +190,8 @@ class RunContext:
 class SimContext(RunContext):
     """The context of a simulated run. Its entries are also events of the trace."""
 
-    def __init__(self, sim: Simulation, seed: int) -> None:
-        super().__init__(sim.names, seed)
+    def __init__(self, sim: Simulation, seed: int, history: History | None = None) -> None:
+        super().__init__(sim.names, seed, history)
         self._sim = sim
         self.keepers = sim.keepers
         self.clock = sim.clock

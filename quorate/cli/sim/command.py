@@ -26,9 +26,10 @@ from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import document, index_page, junit, report_name, summarise
 from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import Tally, check_spec, quiet, run_campaign, run_one
+from quorate.jepsen_like.runs.driver import WARM_UP_S
 from quorate.jepsen_like.runs.results import Keep, Result, Which
-from quorate.jepsen_like.runs.runner import WARM_UP_S, RunSpec
 from quorate.jepsen_like.runs.shrink import ShrinkStep, Shrunk, in_words, shrink_run
+from quorate.jepsen_like.runs.spec import RunSpec
 
 from .output import FAILURES_SHOWN, Progressing, indented, people_console, print_failure, print_sum
 

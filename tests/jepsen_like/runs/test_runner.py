@@ -115,7 +115,7 @@ def test_a_run_in_which_clients_are_hardly_served_is_repeated_with_other_faults(
         return (Fault(0.5, "clock-jump", for_s, ("n2",), 1.0),)
 
     plans = iter([jump(0.1), jump(0.2), jump(2.0)])
-    monkeypatch.setattr("quorate.jepsen_like.runs.runner.plan", lambda *_, **__: next(plans))
+    monkeypatch.setattr("quorate.jepsen_like.runs.spec.plan", lambda *_, **__: next(plans))
     monkeypatch.setattr("quorate.jepsen_like.runs.runner.SERVED_MIN", 10)
     result = run_one(SPEC)
     assert result.outcome == "valid"
@@ -167,7 +167,7 @@ def test_a_run_that_breaks_off_is_invalid(
 
 def test_a_run_that_never_ends_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RegistryWorkload, "begin", _lead_nowhere)
-    monkeypatch.setattr("quorate.jepsen_like.runs.runner.LIMIT_S", 5.0)
+    monkeypatch.setattr("quorate.jepsen_like.runs.driver.LIMIT_S", 5.0)
     record = run(replace(SPEC, faults="none"))
     assert record.outcome == "invalid"
     assert "not finished after 8 simulated seconds" in verdict_of(record, "run").problems[0]

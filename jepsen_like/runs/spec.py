@@ -1,0 +1,186 @@
+"""What a simulated run is to do.
+
+A `RunSpec` determines a run completely: the same spec gives the same record, with the same trace hash, in any process. The
+plans of the faults and of the operations follow from the seed, unless the spec contains them, as it does when a failed run is
+shrunk or replayed.
+"""
+
+import json
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+from quorate.cluster_store import REPLICATED, require_packages
+from quorate.consensus.engines.etcd.address import without_password
+from quorate.core import ConfigError, QuorateError
+from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
+from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.workloads import PlannedOp, find_workload
+from quorate.presets import Preset, times_of
+
+RATE = 10.0
+TIME_S = 20.0
+AFTER_S = 4.0  # how long clients go on after the heal
+SNAPSHOTS = (4_000, 64_000, 16 << 20)
+
+Order = Literal["fifo", "seeded"]
+
+
+@dataclass(frozen=True, slots=True)
+class RunSpec:
+    """What to run. Fields that are None follow from the seed.
+
+    `faults` selects kinds of faults (see `nemesis.select`; "none" for none). For `time_s` seconds, faults are injected and
+    clients work. The last `members` of the nodes keep no log, and the last `spares` of the others have no vote at first.
+    Without spares, there are no faults of the group `voter`. `rate` is the number of operations that all clients together
+    begin per second. `store` is raft or pysyncobj. PySyncObj cannot replace a voter, so no data directory is lost then.
+    With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults: see `drive`.
+    """
+
+    workload: str = "registry"
+    nodes: int = 5
+    seed: int = 0
+    faults: str = "all"
+    time_s: float = TIME_S
+    rate: float = RATE
+    preset: str = "lan"
+    plan: tuple[Fault, ...] | None = None
+    operations: tuple[PlannedOp, ...] | None = None
+    members: int = 0
+    spares: int = 0
+    store: str = "raft"
+    attempt: int = 0
+    order: Order | None = None
+    snapshot_after_bytes: int | None = None
+    watchdog: bool = False
+
+    def __post_init__(self) -> None:
+        if find_workload(self.workload).real_only:
+            raise ConfigError(
+                f"the workload {self.workload} runs only on real processes: use `quorate jepsen run`"
+            )
+        if min(self.members, self.spares) < 0 or self.members + self.spares >= self.nodes:
+            raise ConfigError(
+                f"a run needs at least one voter, not {self.nodes} nodes with {self.members} members and {self.spares} spares"
+            )
+        if self.store not in REPLICATED:
+            raise ConfigError(
+                f"the store of a simulation must be raft or pysyncobj, not {without_password(self.store)}"
+            )
+        require_packages(self.store)
+        if self.spares and not REPLICATED[self.store].changes_voters:
+            raise ConfigError(f"{self.store} cannot change who votes, so a run with it has no spares")
+        if self.time_s <= 0 or self.rate <= 0:
+            raise ConfigError(f"time and rate must be greater than 0, not {self.time_s} and {self.rate}")
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(f"n{number}" for number in range(1, self.nodes + 1))
+
+    def settled(self) -> "RunSpec":
+        """Return the spec with everything filled in that follows from the seed."""
+        knobs = Stream(self.seed, "knobs")
+        order: Order = "seeded" if knobs.chance(0.5) else "fifo"
+        snapshot_after_bytes = knobs.choice(SNAPSHOTS)
+        workload = find_workload(self.workload)
+        untouched = (*workload.fatal, *workload.untouched)
+        return replace(
+            self,
+            plan=self.random_faults(untouched) if self.plan is None else self.plan,
+            operations=self._planned_operations() if self.operations is None else self.operations,
+            order=order if self.order is None else self.order,
+            snapshot_after_bytes=(
+                snapshot_after_bytes if self.snapshot_after_bytes is None else self.snapshot_after_bytes
+            ),
+        )
+
+    def attempted(self, figures: Mapping[str, Any]) -> "RunSpec":
+        """Return the spec with the `attempt` that the run with these figures ended with."""
+        return replace(self, attempt=figures.get("attempt", self.attempt))
+
+    def command(self) -> str:
+        """Return the command that repeats exactly this run, or "" if it does not follow from the seed alone."""
+        decided = (self.plan, self.operations, self.order, self.snapshot_after_bytes)
+        if any(each is not None for each in decided):
+            return ""
+        parts = ["quorate", "jepsen", "sim", "--workload", self.workload, "--nodes", str(self.nodes)]
+        parts += ["--seeds", str(self.seed), "--faults", self.faults, "--time", f"{self.time_s:g}"]
+        if self.members:
+            parts += ["--members", str(self.members)]
+        if self.spares:
+            parts += ["--spares", str(self.spares)]
+        if self.store != "raft":
+            parts += ["--store", self.store]
+        if self.watchdog:
+            parts += ["--watchdog"]
+        if self.rate != RATE:
+            parts += ["--rate", f"{self.rate:g}"]
+        if self.preset != "lan":
+            parts += ["--preset", self.preset]
+        return shlex.join(parts)
+
+    def dump(self) -> str:
+        """Return the spec as JSON, for `parse`."""
+        record: dict[str, Any] = {
+            name: getattr(self, name)
+            for name in (
+                "workload",
+                "nodes",
+                "members",
+                "spares",
+                "store",
+                "seed",
+                "faults",
+                "time_s",
+                "rate",
+                "preset",
+                "order",
+                "snapshot_after_bytes",
+                "attempt",
+                "watchdog",
+            )
+        }
+        if self.plan is not None:
+            record["plan"] = json.loads(dump_plan(self.plan))
+        if self.operations is not None:
+            record["operations"] = [operation.as_json() for operation in self.operations]
+        return json.dumps(record, indent=1) + "\n"
+
+    @classmethod
+    def parse(cls, text: str) -> "RunSpec":
+        """Return the spec that `dump` wrote. Raises `ConfigError`."""
+        try:
+            record = json.loads(text)
+            if "plan" in record:
+                record["plan"] = parse_plan(json.dumps(record["plan"]))
+            if "operations" in record:
+                record["operations"] = tuple(PlannedOp.from_json(each) for each in record["operations"])
+            return cls(**record)
+        except (ValueError, TypeError, QuorateError) as error:
+            raise ConfigError(f"this is not a saved run:  {error}") from error
+
+    def random_faults(self, untouched: Sequence[str] = ()) -> tuple[Fault, ...]:
+        """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`."""
+        if self.faults == "none":
+            return ()
+        if not self.spares:
+            untouched = (*untouched, "voter")
+        if self.store == "pysyncobj":
+            untouched = (*untouched, "directory")
+        kinds = [kind for kind in select(self.faults) if not {kind, KINDS[kind].group} & set(untouched)]
+        if not kinds:
+            raise PlanError(
+                f"the faults {self.faults!r} have no effect here; those of the group `voter` need --spares"
+            )
+        return plan(
+            Stream(self.seed, f"plan {self.attempt}" if self.attempt else "plan"),
+            nodes=self.names,
+            kinds=kinds,
+            time_s=self.time_s,
+            timing=times_of(Preset(self.preset)).timing,
+        )
+
+    def _planned_operations(self) -> tuple[PlannedOp, ...]:
+        workload = find_workload(self.workload)()
+        return workload.plan(Stream(self.seed, "operations"), self.names, self.time_s + AFTER_S, self.rate)
