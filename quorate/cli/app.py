@@ -1,7 +1,6 @@
 """The commands and their options. The other modules of this folder implement them."""
 
 import logging
-from pathlib import Path
 from typing import Annotated, Any, cast
 
 import typer
@@ -16,7 +15,8 @@ from .dashboard import top, ui
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
-from .options import DEFAULTS, At, Credentials, Json, split, tags_of, with_credentials
+from .node_options import NodeOptions
+from .options import DEFAULTS, At, Credentials, Json, with_options
 from .overview import overview
 from .singletons import (
     accept_states,
@@ -67,7 +67,7 @@ for command in (
     cordon,
     uncordon,
 ):
-    app.command()(with_credentials(command))
+    app.command()(with_options(command))
 
 
 def _print_version(asked: bool) -> None:
@@ -90,181 +90,20 @@ def start(
 
 
 @app.command()
-@with_credentials
-def node(
-    name: Annotated[
-        str,
-        typer.Option(help="The node's name and the address where it listens: app@host:port.", metavar="NAME"),
-    ] = connect.DEFAULT_NAME,
-    seed: Annotated[
-        list[str] | None,
-        typer.Option(help="A node to link with that need not share the store; repeatable.", metavar="NODE"),
-    ] = None,
-    discover: Annotated[
-        str | None,
-        typer.Option(
-            help="How to find more nodes: file:PATH, dns:HOST:PORT, srv:NAME, kubernetes:SELECTOR:PORT or multicast.",
-            metavar="HOW",
-        ),
-    ] = None,
-    voters: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="The nodes that keep the store, separated by commas; the same list on each. Or only how many: 1, 3 or 5.",
-            metavar="NODES",
-        ),
-    ] = None,
-    cluster: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Some nodes of the cluster to join, separated by commas. Default: a cluster of its own.",
-            metavar="NODES",
-        ),
-    ] = None,
-    data_dir: Annotated[
-        Path | None,
-        typer.Option(
-            help="Directory for the log of this node alone. Default: keep the store in memory.", metavar="DIR"
-        ),
-    ] = None,
-    role: Annotated[
-        str | None,
-        typer.Option(
-            help="voter (has a data directory, and may get a vote) or member (has none). Default: follows from --data-dir.",
-        ),
-    ] = None,
-    store: Annotated[
-        str,
-        typer.Option(
-            help="Where the cluster keeps its names: raft (built in), memory, pysyncobj, or etcd://HOST:PORT,.../NAME.",
-            envvar="QUORATE_STORE",
-        ),
-    ] = "raft",
-    states: Annotated[
-        str | None,
-        typer.Option(
-            help="Where Durable classes keep their state, if not in the store: voters, postgresql://..., redis://... or sqlite://PATH.",
-            envvar="QUORATE_STATES",
-        ),
-    ] = None,
-    credentials: Credentials = DEFAULTS,
-    preset: Annotated[
-        str, typer.Option(help="How fast failures are detected: local, lan or wan; the same on each node.")
-    ] = "lan",
-    export: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="A class that other nodes may start here; repeatable. Also searched in this directory.",
-            metavar="MODULE:CLASS",
-        ),
-    ] = None,
-    application: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="An application to start when the node is up; repeatable, started in this order.",
-            metavar="MODULE:CLASS",
-        ),
-    ] = None,
-    weight: Annotated[float, typer.Option(help="The node's share of the singletons; 0 for none.")] = 1.0,
-    roles: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="What this node is for, such as web,jobs; for placement, --topology and `quorate members`.",
-            metavar="NAMES",
-        ),
-    ] = None,
-    zone: Annotated[
-        str, typer.Option(help="Where this node runs; for placement, --topology and `quorate members`.")
-    ] = "",
-    app_version: Annotated[
-        str, typer.Option(help="The version of your application; for `quorate members`.")
-    ] = "",
-    tag: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Anything else about this node for `quorate members`; repeatable.", metavar="KEY=VALUE"
-        ),
-    ] = None,
-    listen_host: Annotated[
-        str | None,
-        typer.Option(
-            help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
-        ),
-    ] = None,
-    topology: Annotated[
-        str,
-        typer.Option(
-            help="Who links with whom: on-demand, full-mesh, hidden, roles:web+jobs,jobs+jobs, or module:name of your own.",
-            metavar="POLICY",
-        ),
-    ] = "on-demand",
-    watchdog: Annotated[
-        bool,
-        typer.Option(
-            "--watchdog",
-            help="Start a second process that reports a crash, so that singletons move immediately.",
-        ),
-    ] = False,
-    metrics: Annotated[
-        str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
-    ] = None,
-    metrics_per_singleton: Annotated[
-        bool, typer.Option("--metrics-per-singleton", help="Add metrics with the name of each singleton.")
-    ] = False,
-    drain_s: Annotated[
-        float, typer.Option(min=0.0, help="How long SIGTERM waits for the handoff, in seconds.")
-    ] = connect.DRAIN_S,
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log more details to stderr.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print one JSON line per event on stdout.")] = False,
-    join_only: Annotated[
-        bool,
-        typer.Option(
-            "--join-only",
-            envvar="QUORATE_JOIN_ONLY",
-            help="Never found a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
-        ),
-    ] = False,
-) -> None:
+@with_options
+def node(options: NodeOptions) -> None:
     """Run a node until SIGTERM (hands everything over, exit code 0) or Ctrl-C (exit code 130)."""
-    from .node_command import NodeOptions, run_node  # slow to import, and not needed by other commands
+    from .node_command import run_node  # slow to import, and not needed by other commands
 
     logging.basicConfig(
-        level=logging.INFO if verbose else logging.WARNING,
+        level=logging.INFO if options.verbose else logging.WARNING,
         format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-    )
-    options = NodeOptions(
-        name=name,
-        seeds=split(seed),
-        discover=discover,
-        voters=_voters(voters),
-        cluster=split(cluster),
-        data_dir=data_dir,
-        role=role,
-        store=store,
-        states=states,
-        credentials=credentials,
-        preset=preset,
-        exports=list(export or ()),
-        applications=list(application or ()),
-        weight=weight,
-        roles=split(roles),
-        zone=zone,
-        version=app_version,
-        tags=tags_of(tag),
-        metrics=metrics,
-        metrics_per_singleton=metrics_per_singleton,
-        listen_host=listen_host,
-        topology=topology,
-        join_only=join_only,
-        watchdog=watchdog,
-        drain_s=drain_s,
-        json=json,
     )
     raise typer.Exit(run_node(options))
 
 
 @app.command()
-@with_credentials
+@with_options
 def status(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
     """Show a node, its store and its singletons."""
     found = _expect(dict, connect.ask(at, "status", credentials=credentials), "status")
@@ -275,7 +114,7 @@ def status(at: At = None, credentials: Credentials = DEFAULTS, json: Json = Fals
 
 
 @app.command()
-@with_credentials
+@with_options
 def health(
     live: Annotated[
         bool, typer.Option("--live", help="Only check that the node need not be restarted.")
@@ -295,7 +134,7 @@ def health(
 
 
 @app.command()
-@with_credentials
+@with_options
 def processes(
     limit: Annotated[int, typer.Option(help="How many to show.", min=1)] = 20,
     at: At = None,
@@ -311,7 +150,7 @@ def processes(
 
 
 @app.command()
-@with_credentials
+@with_options
 def process(
     which: Annotated[
         str,
@@ -333,7 +172,7 @@ def process(
 
 
 @app.command()
-@with_credentials
+@with_options
 def names(
     prefix: Annotated[str, typer.Argument(help="List only names that begin with this.")] = "",
     at: At = None,
@@ -358,7 +197,7 @@ def names(
 
 
 @app.command()
-@with_credentials
+@with_options
 def whereis(
     name: Annotated[str, typer.Argument(help="A registered name or a singleton.")],
     at: At = None,
@@ -385,7 +224,7 @@ def whereis(
 
 
 @app.command()
-@with_credentials
+@with_options
 def drain(
     at: At = None,
     deadline_s: Annotated[
@@ -424,11 +263,6 @@ def demo(
         raise typer.BadParameter(f"{store!r} is not raft, pysyncobj or etcd", param_hint="--store")
     require_packages(store)
     raise typer.Exit(run_demo(plain=plain, as_json=json, store=store))
-
-
-def _voters(texts: list[str] | None) -> list[str] | int:
-    names = split(texts)
-    return int(names[0]) if len(names) == 1 and names[0].isdecimal() else names
 
 
 def _expect(kind: type[Any], answer: object, op: str) -> Any:

@@ -8,7 +8,7 @@ from quorate.consensus import NoQuorum
 from quorate.core import ConfigError, NodeName
 
 from . import connect, output
-from .options import DEFAULTS, At, Credentials, Json, with_credentials
+from .options import DEFAULTS, At, Credentials, Json, with_options
 
 members_app = typer.Typer(
     name="members",
@@ -30,7 +30,7 @@ Node = Annotated[str, typer.Argument(help="A node, app@host:port.", metavar="NOD
 
 
 @members_app.callback()
-@with_credentials
+@with_options
 def members(
     context: typer.Context, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False
 ) -> None:
@@ -70,7 +70,7 @@ def _state(row: dict[str, Any]) -> str:
 
 
 @members_app.command()
-@with_credentials
+@with_options
 def add(
     node: Node,
     dry_run: Dry = False,
@@ -84,7 +84,7 @@ def add(
 
 
 @members_app.command()
-@with_credentials
+@with_options
 def promote(
     node: Node,
     dry_run: Dry = False,
@@ -98,7 +98,7 @@ def promote(
 
 
 @members_app.command()
-@with_credentials
+@with_options
 def demote(
     node: Node,
     dry_run: Dry = False,
@@ -112,7 +112,7 @@ def demote(
 
 
 @members_app.command()
-@with_credentials
+@with_options
 def remove(
     node: Node,
     dry_run: Dry = False,
@@ -126,7 +126,7 @@ def remove(
 
 
 @members_app.command()
-@with_credentials
+@with_options
 def replace(
     old: Annotated[str, typer.Argument(help="A voter.", metavar="OLD")],
     new: Annotated[str, typer.Argument(help="A learner.", metavar="NEW")],

@@ -10,8 +10,6 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, cast
 
 from quorate.cluster_store import Role
@@ -26,45 +24,13 @@ from quorate.node import Node
 from quorate.registry import DrainReport
 from quorate.topology import Topology
 
-from .connect import DRAIN_S
 from .failures import DONE, INTERRUPTED, CommandFailed
 from .imports import load_all, load_before_the_loop
-from .options import DEFAULTS, Credentials
+from .node_options import NodeOptions
+from .options import split, tags_of
 from .output import Events, drain_result
 
 _ANSWER_TURNS = 20  # turns of the event loop, so that the reply to a client is sent before the links close
-
-
-@dataclass(frozen=True, slots=True)
-class NodeOptions:
-    """The options of `quorate node`."""
-
-    name: str
-    seeds: list[str] = field(default_factory=list)
-    discover: str | None = None
-    voters: list[str] | int = field(default_factory=list)
-    cluster: list[str] = field(default_factory=list)
-    data_dir: Path | None = None
-    role: str | None = None
-    store: str = "raft"
-    states: str | None = None
-    credentials: Credentials = DEFAULTS
-    preset: str = "lan"
-    exports: list[str] = field(default_factory=list)
-    applications: list[str] = field(default_factory=list)
-    weight: float = 1.0
-    roles: list[str] = field(default_factory=list)
-    zone: str = ""
-    version: str = ""
-    metrics: str | None = None
-    metrics_per_singleton: bool = False
-    tags: dict[str, str] = field(default_factory=dict)
-    topology: str = "on-demand"
-    listen_host: str | None = None
-    watchdog: bool = False
-    drain_s: float = DRAIN_S
-    json: bool = False
-    join_only: bool = False
 
 
 class Orders:
@@ -108,8 +74,8 @@ def run_node(options: NodeOptions) -> int:
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         asyncio.set_event_loop(runner.get_loop())  # a module may keep what `get_event_loop()` returns
         try:
-            load_before_the_loop("--export", options.exports)
-            load_before_the_loop("--application", options.applications)
+            load_before_the_loop("--export", options.export or [])
+            load_before_the_loop("--application", options.application or [])
             if _names_a_module(options.topology):
                 load_before_the_loop("--topology", [options.topology])
             return runner.run(serve(options))
@@ -134,26 +100,27 @@ async def serve(options: NodeOptions) -> int:
 
 
 def _node(options: NodeOptions) -> Node:
+    tags = tags_of(options.tag)
     cookie = options.credentials.cookie()
     return Node(
         options.name,
         cookie=cookie,
         tls=options.credentials.tls(),
-        seeds=options.seeds,
+        seeds=split(options.seed),
         discovery=parse(options.discover, name=options.name, cookie=cookie) if options.discover else None,
-        voters=options.voters,
-        cluster=options.cluster,
+        voters=_voters(options.voters),
+        cluster=split(options.cluster),
         data_dir=options.data_dir,
         role=cast(Role | None, options.role),  # the node checks it
         store=options.store,
         states=options.states,
-        exports=load_all("--export", options.exports),
-        applications=[_application(found) for found in load_all("--application", options.applications)],
+        exports=load_all("--export", options.export or []),
+        applications=[_application(found) for found in load_all("--application", options.application or [])],
         weight=options.weight,
-        roles=options.roles,
+        roles=split(options.roles),
         zone=options.zone,
-        version=options.version,
-        tags=options.tags,
+        version=options.app_version,
+        tags=tags,
         topology=_topology(options.topology),
         listen_host=options.listen_host,
         preset=options.preset,
@@ -192,6 +159,11 @@ async def _metrics(node: Node, at: str | None, *, per_singleton: bool) -> AsyncI
     finally:
         await asyncio.to_thread(server.shutdown)
         server.server_close()
+
+
+def _voters(texts: list[str] | None) -> list[str] | int:
+    names = split(texts)
+    return int(names[0]) if len(names) == 1 and names[0].isdecimal() else names
 
 
 def _topology(text: str) -> Topology:

@@ -3,7 +3,7 @@
 import inspect
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from functools import wraps
 from pathlib import Path
 from typing import Annotated, Any
@@ -30,7 +30,7 @@ def _file(text: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The options with which a command proves itself to a node. Each field is one option: see `with_credentials`."""
+    """The options with which a command proves itself to a node. Each field is one option: see `with_options`."""
 
     cookie_file: Annotated[
         Path | None,
@@ -52,21 +52,37 @@ class Credentials:
 DEFAULTS = Credentials()
 
 
-def with_credentials(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the options of `Credentials` in place of its parameter `credentials`, if it has one."""
-    own, options = inspect.signature(command).parameters, inspect.signature(Credentials).parameters
-    if "credentials" not in own:
-        return command
+def with_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Replace each parameter of a command that is a dataclass, such as `Credentials`, by one option for each of its fields."""
 
     @wraps(command)
     def run(**given: Any) -> None:
-        credentials = Credentials(**{name: given.pop(name) for name in options})
-        command(**given, credentials=credentials)
+        _call(command, given)
 
-    shown = [*(parameter for name, parameter in own.items() if name != "credentials"), *options.values()]
+    shown = _options_of(command)
     run.__dict__["__signature__"] = inspect.Signature(shown)
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in shown}
     return run
+
+
+def _options_of(taker: Callable[..., object]) -> list[inspect.Parameter]:
+    """The plain parameters of a function or dataclass, and then those of its dataclasses."""
+    own = inspect.signature(taker).parameters.values()
+    groups = [one.annotation for one in own if _is_group(one)]
+    return [one for one in own if not _is_group(one)] + [
+        one for group in groups for one in _options_of(group)
+    ]
+
+
+def _call(taker: Callable[..., object], given: dict[str, Any]) -> object:
+    own = inspect.signature(taker).parameters
+    return taker(
+        **{name: _call(one.annotation, given) if _is_group(one) else given[name] for name, one in own.items()}
+    )
+
+
+def _is_group(parameter: inspect.Parameter) -> bool:
+    return isinstance(parameter.annotation, type) and is_dataclass(parameter.annotation)
 
 
 def split(texts: list[str] | None) -> list[str]:

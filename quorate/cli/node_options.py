@@ -1,0 +1,148 @@
+"""The options of `quorate node`. They are apart from `node_command.py`, which is slow to import."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from . import connect
+from .options import DEFAULTS, Credentials
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    """Each field is one option, with the value as it was typed."""
+
+    name: Annotated[
+        str,
+        typer.Option(help="The node's name and the address where it listens: app@host:port.", metavar="NAME"),
+    ] = connect.DEFAULT_NAME
+    seed: Annotated[
+        list[str] | None,
+        typer.Option(help="A node to link with that need not share the store; repeatable.", metavar="NODE"),
+    ] = None
+    discover: Annotated[
+        str | None,
+        typer.Option(
+            help="How to find more nodes: file:PATH, dns:HOST:PORT, srv:NAME, kubernetes:SELECTOR:PORT or multicast.",
+            metavar="HOW",
+        ),
+    ] = None
+    voters: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="The nodes that keep the store, separated by commas; the same list on each. Or only how many: 1, 3 or 5.",
+            metavar="NODES",
+        ),
+    ] = None
+    cluster: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Some nodes of the cluster to join, separated by commas. Default: a cluster of its own.",
+            metavar="NODES",
+        ),
+    ] = None
+    data_dir: Annotated[
+        Path | None,
+        typer.Option(
+            help="Directory for the log of this node alone. Default: keep the store in memory.", metavar="DIR"
+        ),
+    ] = None
+    role: Annotated[
+        str | None,
+        typer.Option(
+            help="voter (has a data directory, and may get a vote) or member (has none). Default: follows from --data-dir.",
+        ),
+    ] = None
+    store: Annotated[
+        str,
+        typer.Option(
+            help="Where the cluster keeps its names: raft (built in), memory, pysyncobj, or etcd://HOST:PORT,.../NAME.",
+            envvar="QUORATE_STORE",
+        ),
+    ] = "raft"
+    states: Annotated[
+        str | None,
+        typer.Option(
+            help="Where Durable classes keep their state, if not in the store: voters, postgresql://..., redis://... or sqlite://PATH.",
+            envvar="QUORATE_STATES",
+        ),
+    ] = None
+    credentials: Credentials = DEFAULTS
+    preset: Annotated[
+        str, typer.Option(help="How fast failures are detected: local, lan or wan; the same on each node.")
+    ] = "lan"
+    export: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A class that other nodes may start here; repeatable. Also searched in this directory.",
+            metavar="MODULE:CLASS",
+        ),
+    ] = None
+    application: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="An application to start when the node is up; repeatable, started in this order.",
+            metavar="MODULE:CLASS",
+        ),
+    ] = None
+    weight: Annotated[float, typer.Option(help="The node's share of the singletons; 0 for none.")] = 1.0
+    roles: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="What this node is for, such as web,jobs; for placement, --topology and `quorate members`.",
+            metavar="NAMES",
+        ),
+    ] = None
+    zone: Annotated[
+        str, typer.Option(help="Where this node runs; for placement, --topology and `quorate members`.")
+    ] = ""
+    app_version: Annotated[
+        str, typer.Option(help="The version of your application; for `quorate members`.")
+    ] = ""
+    tag: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Anything else about this node for `quorate members`; repeatable.", metavar="KEY=VALUE"
+        ),
+    ] = None
+    listen_host: Annotated[
+        str | None,
+        typer.Option(
+            help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
+        ),
+    ] = None
+    topology: Annotated[
+        str,
+        typer.Option(
+            help="Who links with whom: on-demand, full-mesh, hidden, roles:web+jobs,jobs+jobs, or module:name of your own.",
+            metavar="POLICY",
+        ),
+    ] = "on-demand"
+    watchdog: Annotated[
+        bool,
+        typer.Option(
+            "--watchdog",
+            help="Start a second process that reports a crash, so that singletons move immediately.",
+        ),
+    ] = False
+    metrics: Annotated[
+        str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
+    ] = None
+    metrics_per_singleton: Annotated[
+        bool, typer.Option("--metrics-per-singleton", help="Add metrics with the name of each singleton.")
+    ] = False
+    drain_s: Annotated[
+        float, typer.Option(min=0.0, help="How long SIGTERM waits for the handoff, in seconds.")
+    ] = connect.DRAIN_S
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Log more details to stderr.")] = False
+    json: Annotated[bool, typer.Option("--json", help="Print one JSON line per event on stdout.")] = False
+    join_only: Annotated[
+        bool,
+        typer.Option(
+            "--join-only",
+            envvar="QUORATE_JOIN_ONLY",
+            help="Never found a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
+        ),
+    ] = False
