@@ -69,7 +69,8 @@ from .links.config import LinkConfig
 from .links.link import Peer
 from .links.links import LinkListener, Links
 from .logs import LogFilter, current_log, log_fields
-from .node import LinkLayer, ProcessNode, Subscription
+from .lowlevel import LinkLayer, Subscription
+from .node import ProcessNode
 from .processes.calls import Caller, Request
 from .processes.cell import Cell
 from .processes.config import MailboxLimit, MailboxPolicy, ProcessConfig

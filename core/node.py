@@ -6,17 +6,16 @@
 
 The node combines a `Kernel` (its processes), `RemoteProcesses` (signals to other nodes) and the link layer. Each
 of them owns its own state. A node belongs to the event loop on which it was opened. Its methods can be called from plain
-asyncio code as well as from processes.
+asyncio code as well as from processes. What only other parts of the library need is in `node.lowlevel`.
 """
 
 import asyncio
 import contextvars
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
-from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
 
 from .admin.server import AdminServer
 from .distribution.remote import RemoteProcesses
@@ -29,11 +28,8 @@ from .errors import (
     NotCallable,
     NotConnected,
 )
-from .lanes.signal_lane import SignalLane
-from .links.connection import Connection
-from .links.endpoint import Endpoint
-from .links.link import Handler, Peer
 from .logs import node_closed, node_opened
+from .lowlevel import LinkLayer, LowLevel, NodeEvent, Subscription
 from .processes.calls import DownCallback, PendingCall
 from .processes.config import ProcessConfig
 from .processes.crash_report import describe_process
@@ -43,10 +39,8 @@ from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import Runtime
-from .runtime.safe_logger import SafeLogger
 from .runtime.timers import MessageTimer, timeout
 from .scheduling.tracing import Tracer
-from .servers.control import ProcessControl
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
 from .servers.ref import Ref
@@ -58,61 +52,15 @@ from .supervision.supervisor import ChildCounts, ChildInfo, Supervisor, begin
 from .values.address import NodeName
 from .values.codec import Code, Codec
 from .values.exports import Exports
-from .values.frames import Channel
-from .values.pid import SHUTDOWN, Alias, Down, MonitorRef, NodeLost, NodeUp, Pid, RemoteName
-
-log = SafeLogger("quorate.node")
+from .values.pid import SHUTDOWN, Alias, Down, MonitorRef, NodeUp, Pid, RemoteName
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 S = TypeVar("S", bound=GenServer)
-NodeEvent = NodeUp | NodeLost
 
 LOOK_S = 0.1  # how often `connect` looks whether a topology has refused the link
-
-
-class LinkLayer(Protocol):
-    """The part of `Links` that a node uses."""
-
-    async def start(self) -> None: ...
-
-    async def stop(self) -> None: ...
-
-    async def listen(self) -> str: ...
-
-    def send(self, peer: str, channel: Channel, payload: bytes) -> bool: ...
-
-    def connect(self, peer_name: str) -> None: ...
-
-    def relax(self, peer_name: str) -> None: ...
-
-    def reach(self, peer_name: str) -> SignalLane | None: ...
-
-    def forbidden(self, peer_name: str) -> LinkError | None: ...
-
-    def connected(self) -> Mapping[str, Peer]: ...
-
-    def problems(self) -> Mapping[str, LinkError]: ...
-
-
-class Subscription:
-    """A registered callback. After `cancel()`, it is not called again."""
-
-    __slots__ = ("_callback", "_callbacks")
-
-    def __init__(
-        self, callbacks: list[Callable[[NodeEvent], object]], callback: Callable[[NodeEvent], object]
-    ) -> None:
-        self._callbacks = callbacks
-        context = contextvars.copy_context()  # not that of the process whose signal closes a link
-        self._callback: Callable[[NodeEvent], object] = lambda event: context.copy().run(callback, event)
-        callbacks.append(self._callback)
-
-    def cancel(self) -> None:
-        if self._callback in self._callbacks:
-            self._callbacks.remove(self._callback)
 
 
 class ProcessNode:
@@ -145,18 +93,16 @@ class ProcessNode:
             self.exports.export(kind, f"quorate.core.supervision.supervisor.{kind.__name__}")
         self.admin = AdminServer(name)
         self._remote = RemoteProcesses(runtime.entropy)
-        self._links: LinkLayer | None = None
+        self.lowlevel = LowLevel(self._remote, self.admin)
         self._tracer: Tracer | None = None
-        self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: self._remote.received}
-        self._on_nodes: list[Callable[[NodeEvent], object]] = []
 
     # -- start and stop ------------------------------------------------------------------------------------
 
     def attach(self, links: LinkLayer) -> None:
-        """Set the link layer, which must have this node as its listener. `open` starts it, and `close` stops it."""
+        """Set the link layer, whose listener must be `lowlevel`. `open` starts it, and `close` stops it."""
         if self._kernel is not None:
             raise RuntimeError(f"node {self.name} is already open: attach its links before that")
-        self._links = links
+        self.lowlevel.attach(links)
 
     def set_tracer(self, tracer: Tracer | None) -> None:
         """Trace calls and casts (see `quorate.integrations.otel`). Then all calls go through the mailbox, with their traces."""
@@ -169,8 +115,9 @@ class ProcessNode:
         """Start the node on the running event loop. Raises `LinkError` if it cannot listen on its address."""
         if self._kernel is not None:
             raise RuntimeError(f"node {self.name} is already open")
-        if self._links is not None:
-            self.name = self.admin.name = await self._links.listen()
+        links = self.lowlevel.links
+        if links is not None:
+            self.name = self.admin.name = await links.listen()
         codec = Codec(
             self.exports,
             elements_limit=self._config.message_elements,
@@ -190,16 +137,17 @@ class ProcessNode:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
         self._kernel, kernel.owner = kernel, self
+        self.lowlevel.open(kernel)
         node_opened(kernel)
         self.set_tracer(self._tracer)
         self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()
         self._applications = Applications(kernel, self, self.application_failed)
-        if self._links is not None:
-            self._remote.reach = self._links.reach
-            self._remote.forbidden = self._links.forbidden
-            await self._links.start()
+        if links is not None:
+            self._remote.reach = links.reach
+            self._remote.forbidden = links.forbidden
+            await links.start()
 
     async def close(self) -> None:
         """Stop the applications, then all other processes with the reason "shutdown", then the links."""
@@ -213,8 +161,8 @@ class ProcessNode:
             release_loop(self._kernel)
 
     async def _close_links(self) -> None:
-        if self._kernel is not None and self._links is not None:
-            await self._links.stop()
+        if self._kernel is not None and self.lowlevel.links is not None:
+            await self.lowlevel.links.stop()
             await self.admin.close(f"{self.name} is stopping")
         if self._kernel is not None:
             node_closed(self._kernel)
@@ -227,13 +175,6 @@ class ProcessNode:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
-
-    @property
-    def kernel(self) -> Kernel:
-        """The kernel, for other parts of the library. Raises `RuntimeError` before `open`."""
-        if self._kernel is None:
-            raise RuntimeError(f"node {self.name} is not open: use `async with node:`")
-        return self._kernel
 
     @property
     def pid(self) -> Pid:
@@ -468,20 +409,6 @@ class ProcessNode:
         """Format a pid as Erlang does: `<0.41.0>` for a process of this node."""
         return pid.show(self.name, self.creation)
 
-    def control(self, pid: Pid) -> ProcessControl:
-        """Return the control of a `GenServer` of this node, for other parts of the library. Raises `NoProcess`."""
-        cell = self.kernel.find(pid)
-        if not isinstance(cell, ServerCell):
-            raise NoProcess(f"there is no GenServer {pid} on {self.name}")
-        control = cell.need_control()
-        control.kept = True
-        return control
-
-    def forward(self, messages: list[object], to: Pid | RemoteName) -> None:
-        """Forward messages from `ProcessControl.take_mailbox` to another process, in order. It replies to calls."""
-        for message in messages:
-            self.kernel.forward(to, message)
-
     # -- other nodes ---------------------------------------------------------------------------------------
 
     def nodes(self) -> list[str]:
@@ -493,27 +420,15 @@ class ProcessNode:
         peer = self._remote.peers.get(node)
         return peer is not None and peer.link_number > 0
 
-    def reaches(self, node: str, creation: int) -> bool:
-        """Whether signals can be sent to this start of a node. If there is no link, one is made, if possible."""
-        return self._remote.reaches(node, creation)
-
-    def link_problem(self, node: str) -> LinkError | None:
-        """Why the last dial of a node has failed, if it has."""
-        problems = {} if self._links is None else self._links.problems()
-        return problems.get(str(NodeName.parse(node).address)) if problems else None
-
-    def link_forbidden(self, node: str) -> LinkError | None:
-        """Why a topology does not allow a link with a node, if that is known."""
-        return self._remote.forbidden(node)
-
     async def connect(self, node: str, timeout_s: float = 5.0) -> None:
         """Keep a link to a node, and wait until it is up.
 
         Raises `NotConnected`, a `LinkError`: as soon as a topology forbids the link, otherwise after `timeout_s`.
         """
-        if self._links is None:
+        links = self.lowlevel.links
+        if links is None:
             raise LinkError(f"node {self.name} cannot connect to {node}: it was created without a link layer")
-        self._links.connect(node)
+        links.connect(node)
         up = asyncio.Event()
         subscription = self.on_nodes(
             lambda event: up.set() if event == NodeUp(node, event.creation) else None
@@ -525,11 +440,11 @@ class ProcessNode:
                         async with timeout(self.runtime.clock, LOOK_S):
                             await up.wait()
                     up.clear()
-                    if (forbidden := self.link_forbidden(node)) is not None:
-                        self._links.relax(node)
+                    if (forbidden := self.lowlevel.link_forbidden(node)) is not None:
+                        links.relax(node)
                         raise NotConnected(f"{forbidden}, so nothing was sent")
         except TimeoutError:
-            problem = self.link_problem(node)
+            problem = self.lowlevel.link_problem(node)
             why = f" ({problem})" if problem is not None else ""
             raise NotConnected(
                 f"no link to {node} within {timeout_s:g} s{why}; this node keeps trying"
@@ -539,49 +454,22 @@ class ProcessNode:
 
     def on_nodes(self, callback: Callable[[NodeEvent], object]) -> Subscription:
         """Call `callback(NodeUp | NodeLost)` when a link is made or lost. Its exceptions are logged."""
-        return Subscription(self._on_nodes, callback)
+        return self.lowlevel.on_nodes(callback)
 
-    def on_channel(self, channel: Channel, handler: Handler) -> None:
-        """Call `handler(peer, payload)` for each message on a channel. The node itself handles `SIGNALS`.
+    # -- forwarders: these members of `lowlevel` are also here; `aliases.py` adds the others ----------------
 
-        If the handler raises `DecodeError`, the link to that peer is closed and made again. Other exceptions are logged.
-        """
-        if channel in self.handlers:
-            raise ConfigError(f"channel {channel.name} already has a handler")
-        self.handlers[channel] = handler
+    @property
+    def kernel(self) -> Kernel:
+        return self._kernel or self.lowlevel.kernel
 
-    def send_channel(self, peer: str, channel: Channel, payload: bytes) -> bool:
-        """Send one message on a channel. Returns False if there is no link or the send queue is full.
+    def reaches(self, node: str, creation: int) -> bool:
+        return self.lowlevel.reaches(node, creation)
 
-        Raises `TooLarge`.
-        """
-        return self._links is not None and self._links.send(peer, channel, payload)
+    def link_problem(self, node: str) -> LinkError | None:
+        return self.lowlevel.link_problem(node)
 
-    # -- callbacks of the links (see `LinkListener`) -------------------------------------------------------
-
-    def link_up(self, peer: Peer, lane: SignalLane) -> None:
-        self._remote.link_up(peer, lane, partial(self._announce, NodeUp(peer.name, peer.creation)))
-
-    def link_down(self, peer: Peer, reason: str, unsent: SignalLane | None = None) -> None:
-        news = NodeLost(peer.name, peer.creation, reason)
-        self._remote.link_down(peer, partial(self._announce, news), unsent)
-
-    def needs(self, peer_name: str) -> bool:
-        return self._remote.needs(peer_name)
-
-    def not_reached(self, peer_name: str) -> None:
-        self._remote.not_reached(peer_name)
-
-    def client(self, connection: Connection, endpoint: Endpoint) -> bool:
-        return self.admin.accept(connection, endpoint)
-
-    def _announce(self, event: NodeEvent) -> None:
-        self.kernel.announce(event)
-        for callback in list(self._on_nodes):
-            try:
-                callback(event)
-            except Exception:
-                log.exception("%s: a callback for %s raised an exception", self.name, event)
+    def link_forbidden(self, node: str) -> LinkError | None:
+        return self.lowlevel.link_forbidden(node)
 
 
 async def _begun(cell: ServerCell) -> Pid:

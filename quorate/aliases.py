@@ -1,6 +1,7 @@
 """The names, arguments and ports of earlier releases, so that programs written for them keep working.
 
 Each one warns with a `DeprecationWarning` that names its replacement and points at the caller's line. None is ever removed.
+Only the members that have moved to `node.lowlevel` are silent.
 
 The rest of the library knows only today's names. The last line of a package's `__init__.py` calls its `install_in_...`,
 which adds the old ones from outside. So they are there however a name is reached. Type checkers and the reference do not
@@ -136,9 +137,17 @@ def _install_settings() -> None:
 
 def _install_nodes() -> None:
     from quorate.core.admin.server import AdminServer
+    from quorate.core.lowlevel import LowLevel
 
     node = core.ProcessNode
     _exported("quorate.core", "Node", node, "ProcessNode")
+    _behind(
+        node,
+        "lowlevel",
+        LowLevel,
+        "link_up link_down needs not_reached client on_channel send_channel control forward",
+    )
+    _set(node, "handlers", property(lambda self: self.lowlevel.handlers))
     _member(node, "outward", "describe_process")
     _added(node, "add_admin", "admin.add", lambda self, op, handler: self.admin.add(op, handler))
     _added(AdminServer, "__call__", "admin.run", lambda self, op, args: self.run(op, args))
@@ -245,6 +254,20 @@ def _added(kind: type, old: str, new: str, function: Function) -> None:
 def _member(kind: type, old: str, new: str) -> None:
     """Keep the name of a method."""
     _added(kind, old, f"{new}()", getattr(kind, new))
+
+
+def _behind(kind: type, part: str, part_kind: type, names: str) -> None:
+    """Keep methods that have moved to the attribute `part`. They do not warn: `Links(listener=node)` calls them."""
+
+    def forwarder(name: str) -> Function:
+        @functools.wraps(getattr(part_kind, name), assigned=("__name__",))
+        def method(self: object, *args: Any, **kwargs: Any) -> Any:
+            return getattr(getattr(self, part), name)(*args, **kwargs)
+
+        return method
+
+    for name in names.split():
+        _set(kind, name, forwarder(name))
 
 
 def _like(function: Function, wrapper: Function) -> Function:
@@ -374,8 +397,8 @@ async def _link_drained(self: core.Links, peer: str) -> None:
 
 
 def _evict(self: Any, peer: str, reason: str) -> None:
-    if self._links is not None:
-        self._links.evict(peer, reason)
+    if self.lowlevel.links is not None:
+        self.lowlevel.links.evict(peer, reason)
 
 
 def _interrupt(node: core.ProcessNode, pid: core.Pid) -> None:

@@ -299,7 +299,7 @@ async def open_store(
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
     for channel in StoreChannel:
-        node.on_channel(Channel(channel), partial(_receive, store, channel))
+        node.lowlevel.on_channel(Channel(channel), partial(_receive, store, channel))
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
@@ -353,7 +353,7 @@ class _Wire:
         self._kept: set[str] = set()
 
     def send(self, peer: str, channel: StoreChannel, payload: bytes) -> bool:
-        return self._node.send_channel(peer, Channel(channel), payload)
+        return self._node.lowlevel.send_channel(peer, Channel(channel), payload)
 
     def linked(self) -> Collection[str]:
         return self._links.connected()

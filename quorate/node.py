@@ -46,19 +46,16 @@ from quorate.core import (
     Links,
     LinkStats,
     NodeName,
-    Peer,
     ProcessConfig,
     ProcessNode,
     Rate,
     Ref,
     Runtime,
-    SignalLane,
-    Timer,
     timeout,
 )
 from quorate.core.authentication.cookie import Cookie, report_exposure
 from quorate.core.authentication.tls import TLSArgument
-from quorate.core.runtime.collector import COLLECTOR, COLLECTOR_S
+from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.registry import (
@@ -161,6 +158,17 @@ class Node(ProcessNode):
     listed: ClassVar[bool] = True
     """Whether the node is in the table of members."""
 
+    # The parts that `open` makes, in this order. It may fail at any of them.
+    _tuning: Tuning | None = None
+    _data_dir: DataDir | None = None
+    _layer: Links | None = None
+    _store: AnyStore | None = None
+    _second_cluster: SecondCluster | None = None
+    _watchdog: WatchdogKeeper | None = None
+    _outage: Outage | None = None
+    _registry: Registry | None = None
+    _singletons: Singletons | None = None
+
     def __init__(
         self,
         name: str,
@@ -221,38 +229,27 @@ class Node(ProcessNode):
             runtime=runtime,
             join_only=join_only,
         )
-        setup = settings.setup
-        self._watchdog: WatchdogKeeper | None = None
-        self._own_disk: RealDisk | None = None
+        super().__init__(name, runtime=runtime or real_runtime(data_dir), creation=1, config=processes)
+        self._own_disk = self.runtime.disk if runtime is None else None
         self._tune_gc = tune_gc and runtime is None
-        self._gc_tuned = False
-        self._garbage_timer: Timer | None = None
-        if runtime is None:
-            runtime = real_runtime(data_dir)
-            self._own_disk = runtime.disk if isinstance(runtime.disk, RealDisk) else None
-        super().__init__(name, runtime=runtime, creation=1, config=processes)
         if settings.tls is not None:
             settings.tls.use_for(name)
         self._states = (
             None if settings.on_voters else state_store(states) if isinstance(states, str) else states
         )
         self._closes_states = isinstance(states, str)
-        here = NodeInfo(self.name, frozenset(roles), zone, dict(settings.labels.tags), setup.keeps_log)
-        self._topology = TopologyKeeper(settings.topology, here, setup.contacts)
+        here = NodeInfo(
+            self.name, frozenset(roles), zone, dict(settings.labels.tags), settings.setup.keeps_log
+        )
+        self._topology = TopologyKeeper(settings.topology, here, settings.setup.contacts)
         self._to_start = tuple(applications)
         for thing in exports:
             self.export(thing)
-        self._data_dir: DataDir | None = None
-        self._store: AnyStore | None = None
-        self._registry: Registry | None = None
-        self._singletons: Singletons | None = None
-        self._layer: Links | None = None
-        self._outage: Outage | None = None
-        self._second_cluster: SecondCluster | None = None
         self._started = False
         self._failed: Exception | None = None
         self._failure: asyncio.Event | None = None
         self._operations = Operations(self, self, self._why_not_ready)
+        self.lowlevel.on_link(lambda peer: warn_of_peer(self.name, settings.features, peer, settings.setup))
 
     # -- the parts -----------------------------------------------------------------------------------------
 
@@ -339,10 +336,8 @@ class Node(ProcessNode):
                 f"{self.name} was opened before; nothing was changed. Create a new Node to start it again"
             )
         self._failure = asyncio.Event()
-        if self._tune_gc and not self._gc_tuned:
-            self._gc_tuned = True
-            COLLECTOR.tune(self._census)
-            self._look_for_garbage()
+        if self._tune_gc:
+            self._tuning = Tuning(self.runtime.clock, self._census)
         try:
             await self._open()
         except BaseException:
@@ -467,26 +462,42 @@ class Node(ProcessNode):
         return self._second_cluster is not None and self._second_cluster.yielded
 
     async def _open(self) -> None:
-        runtime, settings = self.runtime, self._settings
-        self.creation = max(
-            1, int(runtime.clock.wall() * 1000)
-        )  # higher than in earlier runs, if the clock is right
-        if settings.has_directory and runtime.disk is not None:
-            self._data_dir = await open_data_dir(
-                runtime.disk,
-                self.name,
-                token=runtime.entropy.token,
-                now_ms=self.creation,
-            )
-            self._data_dir = await set_aside_if_decided(self._data_dir, runtime.entropy.token)
+        await self._open_directory()
+        links = await self._open_links()
+        self._store = await self._open_store(links)
+        self._follow_store(self._store, links)
+        singletons = self._open_registry(self._store)
+        self._operations.open(links)
+        await singletons.start()
+        if self._settings.setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
+            for contact in self._settings.setup.contacts:
+                if contact != self.name:
+                    links.connect(contact)
+        for application in self._to_start:
+            await self.start_application(application)
+        if self._to_start:
+            singletons.begin()
+        self._started = True
+
+    async def _open_directory(self) -> None:
+        """Number this start of the node: by its directory, or else by the wall clock, which is higher than in earlier runs."""
+        disk, token = self.runtime.disk, self.runtime.entropy.token
+        self.creation = max(1, int(self.runtime.clock.wall() * 1000))
+        if self._settings.has_directory and disk is not None:
+            self._data_dir = await open_data_dir(disk, self.name, token=token, now_ms=self.creation)
+            self._data_dir = await set_aside_if_decided(self._data_dir, token)
             self.creation = self._data_dir.creation
-        self._layer = Links(
-            runtime,
+
+    async def _open_links(self) -> Links:
+        """Start the kernel and the links. From then on, the node's name has its port."""
+        settings = self._settings
+        self._layer = links = Links(
+            self.runtime,
             name=self.name,
             creation=self.creation,
             cookie=settings.cookie,
             tls=settings.tls,
-            listener=self,
+            listener=self.lowlevel,
             seeds=settings.seeds,
             # Nodes that share an etcd find each other there.
             discovery=None if isinstance(settings.setup.engine, EtcdAddress) else settings.discovery,
@@ -496,57 +507,16 @@ class Node(ProcessNode):
             policy=self._topology,
         )
         if self._data_dir is not None:
-            self._layer.set_left(cluster_left(self._data_dir))
-        self.attach(self._layer)
+            links.set_left(cluster_left(self._data_dir))
+        self.attach(links)
         await super().open()
-        self._topology.here = replace(self._topology.here, name=self.name)  # with the port
+        self._topology.here = replace(self._topology.here, name=self.name)
         report_exposure(
             settings.cookie, self.name, settings.links.listen_host or NodeName.parse(self.name).host
         )
         if settings.in_clear:
             warn_of_clear_text(self.name, settings.links.listen_host)
-        self._store = await self._open_store(self._layer)
-        replicas = self._store.replicas if isinstance(self._store, MemberStore) else tuple
-        self._topology.start(self._layer, Members(self._store, self.kernel.codec), replicas)
-        self._store.subscribe_failure(self._has_failed)
-        if isinstance(self._store, StoreClient):
-            self._second_cluster = SecondCluster(self.name, self._store, self._data_dir)
-            self._layer.on_other_cluster = self._second_cluster.met
-        if settings.watchdog and isinstance(self._store, StoreClient):
-            self._watchdog = WatchdogKeeper(
-                self.name, self._store, settings.cookie, settings.tls, runtime.clock
-            )
-        if settings.weight:
-            warn_of_loopback(self.name, settings.contacts)
-        # The links log their problems themselves.
-        why = partial(self._why_not_ready, briefly=True)
-        self._outage = Outage(self.name, runtime.clock, self._store.session, why)
-        listed = self.listed and not settings.hidden
-        self._registry = Registry(self, self._store, listed=listed, contacts=settings.setup.contacts)
-        if settings.on_voters:
-            database = self._database_on(self._data_dir.disk) if self._data_dir is not None else None
-            self._states = VoterStates(replicas_of(self, self._store), database)
-        self._singletons = Singletons(
-            self,
-            self._store,
-            disk=runtime.disk if self._data_dir is not None else None,
-            weight=settings.weight,
-            labels=settings.labels,
-            listed=listed,
-            states=self._states,
-            draining=bool(self._to_start),  # singletons may need the applications
-        )
-        self._operations.open(self._layer)
-        await self._singletons.start()
-        if settings.setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
-            for contact in settings.setup.contacts:
-                if contact != self.name:
-                    self._layer.connect(contact)
-        for application in self._to_start:
-            await self.start_application(application)
-        if self._to_start:
-            self._singletons.begin()
-        self._started = True
+        return links
 
     async def _open_store(self, links: Links) -> AnyStore:
         setup, timing = self._settings.setup, self._settings.timing
@@ -560,13 +530,46 @@ class Node(ProcessNode):
             self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
         )
 
+    def _follow_store(self, store: AnyStore, links: Links) -> None:
+        """Start the parts that react to the store's members, session and failure."""
+        settings, clock = self._settings, self.runtime.clock
+        replicas = store.replicas if isinstance(store, MemberStore) else tuple
+        self._topology.start(links, Members(store, self.kernel.codec), replicas)
+        store.subscribe_failure(self._has_failed)
+        if isinstance(store, StoreClient):
+            self._second_cluster = SecondCluster(self.name, store, self._data_dir)
+            links.on_other_cluster = self._second_cluster.met
+            if settings.watchdog:
+                self._watchdog = WatchdogKeeper(self.name, store, settings.cookie, settings.tls, clock)
+        why = partial(self._why_not_ready, briefly=True)  # the links log their problems themselves
+        self._outage = Outage(self.name, clock, store.session, why)
+
+    def _open_registry(self, store: AnyStore) -> Singletons:
+        """Make the names, the groups, the states and the singletons."""
+        settings, disk = self._settings, None if self._data_dir is None else self.runtime.disk
+        if settings.weight:
+            warn_of_loopback(self.name, settings.contacts)
+        listed = self.listed and not settings.hidden
+        self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts)
+        if settings.on_voters:
+            self._states = VoterStates(
+                replicas_of(self, store), None if disk is None else self._database_on(disk)
+            )
+        self._singletons = Singletons(
+            self,
+            store,
+            disk=disk,
+            weight=settings.weight,
+            labels=settings.labels,
+            listed=listed,
+            states=self._states,
+            draining=bool(self._to_start),  # singletons may need the applications
+        )
+        return self._singletons
+
     def _database_on(self, disk: Disk) -> Database:
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
         return replica.open_file(disk.describe(replica.FILE))
-
-    def link_up(self, peer: Peer, lane: SignalLane) -> None:
-        warn_of_peer(self.name, self._settings.features, peer, self._settings.setup)
-        super().link_up(peer, lane)
 
     def application_failed(self, error: ApplicationFailed) -> None:
         self._has_failed(error)
@@ -603,22 +606,16 @@ class Node(ProcessNode):
         if self._data_dir is not None:
             self._data_dir.close()
             self._data_dir = None
-        if self._own_disk is not None:
+        if isinstance(self._own_disk, RealDisk):
             self._own_disk.close()
-        if self._gc_tuned:
-            self._gc_tuned = False
-            COLLECTOR.restore(self._census)
-            if self._garbage_timer is not None:
-                self._garbage_timer.cancel()
+        if self._tuning is not None:
+            self._tuning.stop()
+            self._tuning = None
 
     def _census(self) -> tuple[int, int]:
         processes = 0 if self._kernel is None else len(self._kernel.cells)
         rows = 0 if self._registry is None else self._registry.row_count()
         return processes, rows if self._store is None else rows + self._store.status().keys
-
-    def _look_for_garbage(self) -> None:
-        COLLECTOR.look(self.runtime.clock.monotonic())
-        self._garbage_timer = self.runtime.clock.call_later(COLLECTOR_S, self._look_for_garbage)
 
     def _part(self, part: T | None) -> T:
         if part is None:

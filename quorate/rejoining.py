@@ -83,18 +83,18 @@ async def _majority_answers(
         AskVoters(0, data_dir.dir_id, outside)
     )  # no leader admits a node of another cluster
     until = clock.monotonic() + wait_s
-    node.on_channel(channel, receive)
+    node.lowlevel.on_channel(channel, receive)
     try:
         while not _is_majority(answers, links.connected()):
             if clock.monotonic() >= until:
                 return False
             for peer, link in links.connected().items():
                 if not link.on_demand:
-                    node.send_channel(peer, channel, question)
+                    node.lowlevel.send_channel(peer, channel, question)
             await sleep(clock, interval_s)
         return True
     finally:
-        del node.handlers[channel]
+        del node.lowlevel.handlers[channel]
 
 
 def _is_majority(answers: Mapping[str, KnownVoters], linked: Collection[str]) -> bool:

@@ -21,6 +21,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+from .ports import Clock
+
 if sys.platform != "win32":
     import resource
 
@@ -133,3 +135,21 @@ class Collector:
 
 
 COLLECTOR = Collector()
+
+
+class Tuning:
+    """One node's use of `COLLECTOR`: from its creation until `stop`, the settings are changed, and `look` is called regularly."""
+
+    def __init__(self, clock: Clock, census: Census) -> None:
+        self._clock = clock
+        self._census = census
+        COLLECTOR.tune(census)
+        self._look()
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        COLLECTOR.restore(self._census)
+
+    def _look(self) -> None:
+        COLLECTOR.look(self._clock.monotonic())
+        self._timer = self._clock.call_later(COLLECTOR_S, self._look)

@@ -244,8 +244,8 @@ class NameRouter:
             return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
         # If the call waited for the link, a timeout could not tell whether it has been sent.
         if not self._node.is_linked(owner.node):
-            self._node.reaches(owner.node, owner.creation)
-            why = self._node.link_forbidden(owner.node) or f"there is no link to {owner.node}"
+            self._node.lowlevel.reaches(owner.node, owner.creation)
+            why = self._node.lowlevel.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")
         return await self.kernel.ask(
             node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s, trace

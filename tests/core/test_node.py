@@ -48,7 +48,7 @@ def test_a_node_is_opened_once_and_closing_a_closed_one_is_harmless() -> None:
             with pytest.raises(LinkError, match="without a link layer"):
                 await node.connect("b@127.0.0.1:9102")
             assert node.nodes() == []
-            assert not node.send_channel("b@127.0.0.1:9102", Channel.RAFT, b"x")
+            assert not node.lowlevel.send_channel("b@127.0.0.1:9102", Channel.RAFT, b"x")
         await node.close()
 
     run_on("asyncio", main)
@@ -77,11 +77,11 @@ def test_each_channel_and_each_operation_has_one_handler(play: Play) -> None:
         async def handler(args: object) -> object:
             return args
 
-        node.on_channel(Channel.RAFT, print)
+        node.lowlevel.on_channel(Channel.RAFT, print)
         node.admin.add("status", handler)
         for channel in (Channel.RAFT, Channel.SIGNALS):
             with pytest.raises(ConfigError):
-                node.on_channel(channel, print)
+                node.lowlevel.on_channel(channel, print)
         with pytest.raises(ConfigError):
             node.admin.add("status", handler)
         with pytest.raises(ConfigError, match="has no operation"):

@@ -45,7 +45,7 @@ async def node(
         name=name,
         creation=creation,
         cookie=COOKIE,
-        listener=made,
+        listener=made.lowlevel,
         seeds=seeds,
         config=LinkConfig.local(),
     )
@@ -185,12 +185,12 @@ def test_channels_and_admin_requests_reach_their_handlers() -> None:
         async with node(one) as a, node(two, seeds=(one,)) as b:
             await b.connect(one)
             got: list[Any] = []
-            a.on_channel(Channel.RAFT, lambda peer, payload: got.append((peer.name, payload)))
-            a.on_channel(Channel.STORE, lambda peer, payload: 1 // 0)
-            assert b.send_channel(one, Channel.STORE, b"raises there")
-            assert b.send_channel(one, Channel.RAFT, b"payload")
-            assert b.send_channel(one, Channel.SERVICE, b"nobody listens")
-            assert not b.send_channel("nobody@127.0.0.1:1", Channel.RAFT, b"x")
+            a.lowlevel.on_channel(Channel.RAFT, lambda peer, payload: got.append((peer.name, payload)))
+            a.lowlevel.on_channel(Channel.STORE, lambda peer, payload: 1 // 0)
+            assert b.lowlevel.send_channel(one, Channel.STORE, b"raises there")
+            assert b.lowlevel.send_channel(one, Channel.RAFT, b"payload")
+            assert b.lowlevel.send_channel(one, Channel.SERVICE, b"nobody listens")
+            assert not b.lowlevel.send_channel("nobody@127.0.0.1:1", Channel.RAFT, b"x")
             await until(lambda: bool(got))
             assert got == [(two, b"payload")]
 
@@ -216,11 +216,11 @@ def test_a_bad_message_on_a_channel_closes_the_link_and_none_behind_it_is_looked
                 looked_at.append(payload)
                 raise DecodeError("no message at all")
 
-            a.on_channel(Channel.RAFT, refuse)
+            a.lowlevel.on_channel(Channel.RAFT, refuse)
             lives: list[object] = []
             a.on_nodes(lives.append)
             for number in range(100):
-                assert b.send_channel(one, Channel.RAFT, b"%d" % number)
+                assert b.lowlevel.send_channel(one, Channel.RAFT, b"%d" % number)
             await until(lambda: [type(life) for life in lives] == [NodeLost, NodeUp])
             assert looked_at == [b"0"]
 

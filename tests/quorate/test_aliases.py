@@ -294,6 +294,19 @@ def test_a_call_to_an_overloaded_singleton_raises_the_error_of_both_releases():
         assert isinstance(error, kind)
 
 
+def test_the_members_of_lowlevel_are_still_found_on_the_node():
+    async def main():
+        async with new_node("a") as a, new_node("b") as b:
+            got = asyncio.Queue()
+            a.on_channel(core.Channel.SERVICE, lambda peer, payload: got.put_nowait((peer.name, payload)))
+            await b.connect(a.name)
+            assert b.send_channel(a.name, core.Channel.SERVICE, b"hello")
+            assert await got.get() == (b.name, b"hello")
+            assert (a.kernel, a.handlers) == (a.lowlevel.kernel, a.lowlevel.handlers)
+
+    run(main())
+
+
 def test_links_know_their_peers_also_after_a_loss():
     async def main():
         runtime, names = core.real_runtime(None), [f"{app}@127.0.0.1:{free_port()}" for app in "ab"]

@@ -100,7 +100,7 @@ class Hostile(FaultInjector):
                     payload = self._address(name, other) + payload
                 elif channel is Channel.STORE:
                     payload = self._address(name, other)[-ID_BYTES:] + payload
-                self.evidence += node.send_channel(self.sim.full(other), channel, payload)
+                self.evidence += node.lowlevel.send_channel(self.sim.full(other), channel, payload)
 
     def _address(self, name: str, other: str) -> bytes:
         """Return the header of Raft messages between two nodes. Its last part, the cluster's id, is that of other store messages."""
