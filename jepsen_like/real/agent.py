@@ -33,6 +33,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, TypeVar
 
+from quorate.cluster_store import REPLICATED
 from quorate.consensus import Put, RaftStore, StoreError, absent
 from quorate.core import ConfigError, DataDirError, QuorateError, RealEntropy, resolve_cookie
 from quorate.core.authentication.tls import resolve_tls
@@ -81,6 +82,7 @@ class Setup:
     writes: bool = True
     arguments: Sequence[Any] = ()  # of the workload's class
     attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
+    store: str = "raft"  # as for `Node`
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,22 +202,30 @@ class Agent:
             self._program = await asyncio.create_subprocess_exec(*die_with_parent(), *setup.program)
             await until_ready(setup.probe, self._program)
         if self._workload.needs_node:
-            keeping: dict[str, Any] = {
-                "voters": layout.voters,
-                "data_dir": setup.data_dir,
-                "snapshot_after_bytes": SNAPSHOT_AFTER_BYTES,
-            }
             node = self._context.open_node = Node(
                 layout.full(setup.node),
                 cookie=resolve_cookie(cookie_file=None, env=os.environ, entropy=RealEntropy()),
                 tls=resolve_tls(env=os.environ) if setup.attached else None,
-                cluster=layout.founders,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
                 exports=self._workload.exports,
-                **({} if layout.as_clients else keeping),
+                **self._store_options(),
             )
             await node.open()
+
+    def _store_options(self) -> dict[str, Any]:
+        """Return the arguments of `Node` that say how it takes part in the store."""
+        setup, layout = self._setup, self._context.layout
+        if layout.as_clients:
+            return {"cluster": layout.founders}
+        own: dict[str, Any] = {"store": setup.store, "data_dir": setup.data_dir}
+        if setup.store not in REPLICATED:
+            return own
+        return own | {
+            "cluster": layout.founders,
+            "voters": layout.voters if REPLICATED[setup.store].changes_voters else layout.founders,
+            "snapshot_after_bytes": SNAPSHOT_AFTER_BYTES,
+        }
 
     async def _failure(self) -> Exception:
         """Wait until the node has failed, or the program has exited."""

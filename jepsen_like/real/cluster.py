@@ -19,9 +19,12 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import quorate
+from quorate.cluster_store import REPLICATED, require_packages
+from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.nemesis import topology
 from quorate.jepsen_like.record import LeaderRecord
 from quorate.jepsen_like.simulation import SimEvent
 from quorate.jepsen_like.workloads import Workload, find_workload
@@ -30,12 +33,13 @@ from .agent import Setup
 from .errors import HarnessError
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk
+from .hosts.etcd import ETCD, require_etcd, run_etcd
 from .hosts.workspace import Workspace, sweep
 from .journal import JournalReader
 from .layout import Layout, RealContext, filled
 from .machine import Machine, Surroundings
 from .networks import find_network
-from .networks.backend import PORTS, Backend
+from .networks.backend import PORTS, Backend, Shape
 from .spec import RealSpec
 
 T = TypeVar("T")
@@ -82,12 +86,33 @@ class HarnessContext(RealContext):
 class RealCluster:
     """The nodes of a spec. `kinds` are the faults to prepare for: some need a special disk or clock from the start.
 
+    `store` is raft, pysyncobj, or etcd, which the cluster starts on a further machine of its network. `apps` are the parts
+    of the nodes' full names before the `@`.
+
     `findings` describes failures of nodes that no fault explains, and `swept` what earlier runs had left behind.
     Raises `ConfigError`. Entering raises `HarnessError` if the cluster does not start.
     """
 
-    def __init__(self, spec: RealSpec, kinds: Collection[str] = (), arguments: Sequence[Any] = ()) -> None:
+    def __init__(
+        self,
+        spec: RealSpec,
+        kinds: Collection[str] = (),
+        arguments: Sequence[Any] = (),
+        *,
+        store: str = "raft",
+        apps: Sequence[str] = (),
+    ) -> None:
+        if store not in (*REPLICATED, ETCD):
+            raise ConfigError(
+                f"the store of a real cluster must be raft, pysyncobj or etcd, not {without_password(store)}"
+            )
+        require_packages(store)
+        if store == ETCD:
+            require_etcd()
         self.spec = spec
+        self.cookie = secrets.token_hex(16)
+        self._store = store
+        self._apps = dict(zip(spec.names, apps, strict=True)) if apps else {}
         self.workload = find_workload(spec.workload)(*arguments)
         self._arguments = arguments  # JSON values
         self.network = self._network()
@@ -141,6 +166,8 @@ class RealCluster:
         stack.callback(self._journal.close)
         stack.push_async_callback(network.close)
         await network.open()
+        if self._store == ETCD:
+            self._start(run_etcd(self.workspace, network))
         self.context = HarnessContext(self._layout(), self)
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
@@ -164,7 +191,7 @@ class RealCluster:
         self._start(self._keep_reading())
 
     def _network(self) -> Backend:
-        return find_network(self.spec.network)(self.spec.names)
+        return find_network(self.spec.network)([*self.spec.names, *([ETCD] if self._store == ETCD else [])])
 
     def _layout(self) -> Layout:
         spec, network = self.spec, self.network
@@ -174,12 +201,13 @@ class RealCluster:
             spec.seed,
             spec.nodes - spec.spares,
             as_clients=runs_a_program(spec),
+            names={name: f"{app}@{network.address(name)}" for name, app in self._apps.items()},
         )
 
     def _settings(self) -> dict[str, str | None]:
         """A new cookie, and none of the user's settings, which may lead to a real cluster or its store."""
         own = ("CLUSTER", "NODE", "SECOND_COOKIE", "STATES", "STORE", "TLS_CA", "TLS_CERT", "TLS_KEY")
-        return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": secrets.token_hex(16)}
+        return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": self.cookie}
 
     def _setup(self, name: str) -> Setup:
         spec, layout, host = self.spec, self.context.layout, self.network.listen_host(name)
@@ -198,6 +226,7 @@ class RealCluster:
             path=list(sys.path),
             writes=self.writes,
             arguments=self._arguments,
+            store=f"etcd://{self.network.address(ETCD)}/jepsen" if self._store == ETCD else self._store,
             program=[filled(part, layout, name, host, data_dir) for part in program],
             probe=filled(probe, layout, name, host, data_dir),
         )
@@ -252,6 +281,15 @@ class RealCluster:
             yield
         finally:
             self._held.difference_update(names)
+
+    async def isolate(self, name: str) -> None:
+        """Cut all links of a machine, until `heal`. This replaces the other faults of the network."""
+        await self.network.shape(dict.fromkeys(topology.all_of(name, self.network.nodes), Shape(cut=True)))
+
+    async def heal(self) -> int:
+        """End all faults of the network. Returns how many packets or chunks its cuts have blocked so far."""
+        await self.network.shape({})
+        return sum(counts.blocked for counts in (await self.network.counts()).values())
 
     # -- the agents' records -------------------------------------------------------------------------------
 

@@ -6,11 +6,15 @@ cuts a record short, its action did not happen, and the reader skips it.
 """
 
 import json
+import mmap
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+RELEASE_BYTES = 1 << 22  # of records that were read, after which their space is freed
 
 _encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
@@ -35,6 +39,7 @@ class JournalReader:
         self.path = path
         self._file = path.open("x+b", buffering=0)
         self._rest = b""
+        self._released = 0
 
     def read(self) -> Iterator[list[Any]]:
         """Return the records that were completed since the last call."""
@@ -43,7 +48,19 @@ class JournalReader:
         for line in filter(None, lines):
             with suppress(ValueError):
                 records.append(json.loads(line))
+        self._release()
         return iter(records)
+
+    def _release(self) -> None:
+        """Free the disk space of old records, where the system can, so that a long run does not fill the disk."""
+        while self._file.tell() - self._released >= RELEASE_BYTES:
+            if sys.platform == "linux":
+                with (
+                    suppress(OSError),
+                    mmap.mmap(self._file.fileno(), RELEASE_BYTES, offset=self._released) as old,
+                ):
+                    old.madvise(mmap.MADV_REMOVE)
+            self._released += RELEASE_BYTES
 
     def close(self) -> None:
         self._file.close()

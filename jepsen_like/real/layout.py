@@ -32,7 +32,7 @@ class Layout:
     seed: int
     voters: int
     as_clients: bool = False
-    names: Mapping[str, str] = field(default_factory=dict)  # of nodes that the harness did not name
+    names: Mapping[str, str] = field(default_factory=dict)  # full names that do not begin with `APP`
 
     def address(self, node: str, port: int = 0) -> Address:
         return Address.parse(self.addresses[node][port])

@@ -86,6 +86,11 @@ class Machine:
     def group(self) -> ProcessGroup | None:
         return self._process
 
+    @property
+    def pid(self) -> int | None:
+        """The id of its agent's process, while it runs."""
+        return None if self._process is None else self._process.pid
+
     def pids(self) -> list[int]:
         return [] if self._process is None else self._process.pids()
 

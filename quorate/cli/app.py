@@ -256,12 +256,10 @@ def demo(
     json: Json = False,
 ) -> None:
     """Run three nodes on this machine, kill and partition them, and check the guarantees."""
-    from quorate.cluster_store import require_packages
     from quorate.demo import demo as run_demo  # slow to import, and not needed by other commands
 
     if store not in ("raft", "pysyncobj", "etcd"):
         raise typer.BadParameter(f"{store!r} is not raft, pysyncobj or etcd", param_hint="--store")
-    require_packages(store)
     raise typer.Exit(run_demo(plain=plain, as_json=json, store=store))
 
 

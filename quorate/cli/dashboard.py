@@ -4,7 +4,6 @@ import asyncio
 import getpass
 import os
 import platform
-import shutil
 import sys
 from collections.abc import Sequence
 from contextlib import aclosing
@@ -15,7 +14,7 @@ from typing import Annotated
 import typer
 
 from quorate.core import AdminClient, ConfigError, Runtime, sleep
-from quorate.core.runtime.real import make_temporary_dir, real_runtime
+from quorate.core.runtime.real import real_runtime
 from quorate.dashboard.names import Names
 from quorate.dashboard.overview import Document, Overview
 from quorate.dashboard.peers import PATIENCE_S, Peers
@@ -93,22 +92,19 @@ def ui(
     async def show_demo(port: int) -> None:
         from quorate.dashboard.playground import keep_busy, playground  # slow to import
 
-        folder, cookie = make_temporary_dir("quorate-ui-"), runtime.entropy.token(16).hex()
         _say("Starting three nodes...")
-        try:
-            async with playground(runtime, folder, cookie) as cluster:
-                _say("To see a failover, kill one of them in another terminal:")
-                for child in cluster.serving:
-                    _say(f"    kill -9 {child.process.pid}    # {child.node}")
-                peers = Peers(runtime.clock, lambda address: AdminClient(runtime, address, cookie))
-                busy = asyncio.create_task(keep_busy(runtime, cluster, _say))
-                try:
-                    await show(Overview(peers, cluster.names, _names(runtime, hide_names)), port)
-                finally:
-                    busy.cancel()
-                    await asyncio.gather(busy, return_exceptions=True)
-        finally:
-            shutil.rmtree(folder, ignore_errors=True)
+        async with playground() as cluster:
+            names = [cluster.context.full(name) for name in cluster.machines]
+            _say("To see a failover, kill one of them in another terminal:")
+            for name, machine in zip(names, cluster.machines.values(), strict=True):
+                _say(f"    kill -9 {machine.pid}    # {name}")
+            peers = Peers(runtime.clock, lambda address: AdminClient(runtime, address, cluster.cookie))
+            busy = asyncio.create_task(keep_busy(cluster, _say))
+            try:
+                await show(Overview(peers, names, _names(runtime, hide_names)), port)
+            finally:
+                busy.cancel()
+                await asyncio.gather(busy, return_exceptions=True)
 
     async def main() -> None:
         free = await _free_port(runtime, HOST, port)

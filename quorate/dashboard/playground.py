@@ -2,56 +2,46 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
-from pathlib import Path
+from contextlib import asynccontextmanager
 
-from quorate.core import QuorateError, Runtime, sleep, timeout
-from quorate.demo.cluster import Cluster
-from quorate.demo.ports import free_ports
-from quorate.demo.settings import NODES, counter_of
+from quorate.demo.scene import increment, three_nodes
+from quorate.demo.workload import KEYS, Demo
+from quorate.jepsen_like.real.cluster import RealCluster
+from quorate.jepsen_like.real.machine import Machine
 
 COUNTERS = 41
 RESTART_S = 20.0  # after a node has ended
-PAUSE_S = 0.05  # between two increments
+RATE = 20.0  # increments per second
 
 
 @asynccontextmanager
-async def playground(runtime: Runtime, folder: Path, cookie: str) -> AsyncIterator[Cluster]:
-    """Run the nodes of the demo with their data in `folder`, and start the counters."""
-    ports = await free_ports(runtime.network, runtime.entropy, len(NODES))
-    cluster = Cluster(runtime.clock, folder, ports, cookie, lambda child, event: None)
-    try:
-        children = await cluster.start_all()
-        while not all([(await child.request("status"))["session_valid"] for child in children]):
-            await sleep(runtime.clock, PAUSE_S)
-        await children[0].request("start", keys=[counter_of(number) for number in range(COUNTERS)])
-        yield cluster
-    finally:
-        await cluster.close()
+async def playground() -> AsyncIterator[RealCluster]:
+    """Run the nodes of the demo, and start the counters. Only `keep_busy` restarts a node."""
+    keys = KEYS[:COUNTERS]
+    # The first counters get more increments, so that the page has something to rank.
+    uneven = [key for step in range(1, COUNTERS + 1) for key in keys[: COUNTERS // step]]
+    async with three_nodes(keys=uneven) as cluster:
+        with cluster.holding(cluster.spec.names):
+            await cluster.context.on(cluster.spec.names[0], Demo.read, keys)
+            yield cluster
 
 
-async def keep_busy(
-    runtime: Runtime, cluster: Cluster, say: Callable[[str], object], restart_s: float = RESTART_S
-) -> None:
+async def keep_busy(cluster: RealCluster, say: Callable[[str], object], restart_s: float = RESTART_S) -> None:
     """Increment the counters, and restart each node that ends, until this is cancelled."""
+    context = cluster.context
 
-    async def increment() -> None:
+    async def clients() -> None:
         while True:
-            await sleep(runtime.clock, PAUSE_S)
-            if serving := cluster.serving:
-                child = serving[int(runtime.entropy.random() * len(serving))]
-                with suppress(QuorateError, TimeoutError):
-                    async with timeout(runtime.clock, 1.0):
-                        await child.request(
-                            "increment", key=counter_of(int(runtime.entropy.random() ** 2 * COUNTERS))
-                        )
+            await increment(cluster, RATE)
+            context.entries.clear()  # no checker reads them
+            context.homes.clear()
 
-    async def restart(name: str) -> None:
+    async def restart(machine: Machine) -> None:
         while True:
-            await cluster.children[name].wait()
-            say(f"{name} has ended, and starts again in {restart_s:g} s")
-            await sleep(runtime.clock, restart_s)
-            with suppress(QuorateError, TimeoutError):
-                say(f"{name} is back as process {(await cluster.start(name)).process.pid}")
+            await machine.exited()
+            say(f"{context.full(machine.name)} has ended, and starts again in {restart_s:g} s")
+            await context.sleep(restart_s)
+            await machine.start()
+            say(f"{context.full(machine.name)} is back as process {machine.pid}")
 
-    await asyncio.gather(increment(), *map(restart, cluster.names))
+    await asyncio.gather(clients(), *map(restart, cluster.machines.values()))

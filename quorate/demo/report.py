@@ -3,7 +3,6 @@
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
-from typing import Protocol
 
 from rich.console import Console
 from rich.markup import escape
@@ -65,7 +64,7 @@ class Report:
         parts += [f"the step {step.title!r} was not finished" for step in self.steps if step.error]
         missing = self.planned - len(self.steps)
         parts += [f"{missing} steps were not reached"] if missing else []
-        parts += [f"data directories and history are kept in {self.kept}"] if self.kept else []
+        parts += [f"data directories, logs and history are kept in {self.kept}"] if self.kept else []
         return "; ".join(parts)
 
     def as_json(self) -> str:
@@ -76,8 +75,8 @@ class Report:
         )
 
 
-class Reporter(Protocol):
-    """Shows the progress and the result of a run."""
+class Reporter:
+    """Shows the progress and the result of a run. This class itself shows nothing."""
 
     def begin(self, number: int, planned: int, step: StepReport) -> None: ...
 
@@ -90,22 +89,14 @@ class Reporter(Protocol):
     def finish(self, report: Report) -> None: ...
 
 
-class Silent:
-    """For `--json`: prints only the result, as one document."""
-
-    def begin(self, number: int, planned: int, step: StepReport) -> None: ...
-
-    def note(self, text: str) -> None: ...
-
-    def check(self, check: Check) -> None: ...
-
-    def end(self, step: StepReport) -> None: ...
+class Json(Reporter):
+    """Prints only the result, as one document."""
 
     def finish(self, report: Report) -> None:
         print(report.as_json(), flush=True)
 
 
-class Plain:
+class Plain(Reporter):
     """Prints plain lines, for logs."""
 
     def begin(self, number: int, planned: int, step: StepReport) -> None:
@@ -130,7 +121,7 @@ class Plain:
         print(("ok: " if report.held else "FAILED: ") + report.verdict(), flush=True)
 
 
-class Rich:
+class Rich(Reporter):
     """Prints colours and a progress indicator, for terminals."""
 
     def __init__(self, console: Console) -> None:

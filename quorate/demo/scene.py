@@ -1,35 +1,33 @@
-"""The state that the steps of the demo share: the cluster, the load, the history and the registered names.
-
-The nodes report events to the parent through pipes, which no fault affects, and the parent records them in one history.
-The times of claims come from the nodes, which all read the same clock. Effects are recorded in the order in which they
-arrive here, because this process also contains the store outside of the cluster.
-"""
+"""What the steps of the demo share: a `RealCluster` of three nodes, its clients, and the checks so far."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from collections import Counter as Tally
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import AsyncExitStack
+from typing import Any, NamedTuple, TypeVar, cast
 
-from quorate.core import Clock, QuorateError, sleep, timeout
-from quorate.jepsen_like.history import History
+from quorate.core import QuorateError
+from quorate.jepsen_like.history import Op
+from quorate.jepsen_like.real.cluster import RealCluster
+from quorate.jepsen_like.real.spec import RealSpec
+from quorate.jepsen_like.workloads import carry_out, on_all
 
-from .client import Load
-from .cluster import Child, ChildError, ChildGone, Cluster, EffectsStore
 from .report import Check, Reporter, StepReport
-from .settings import COUNTERS, NAMES, counter_of, name_of
+from .workload import KEYS, NAMES, Demo
 
 T = TypeVar("T")
 
-_POLL_S = 0.03
-_QUIET_S = 0.6
+RATE = 150.0  # increments per second
+ROUND_S = 60.0  # for which increments are planned at a time
+WAIT_S = 20.0
+QUIET_S = 0.6  # without a move, after which the counters are in their places
 
 
 class StepFailed(QuorateError):
     """A required event did not happen in time, so the following steps would be meaningless."""
 
 
-@dataclass(frozen=True, slots=True)
-class Running:
+class Reading(NamedTuple):
     """The value of a counter, with its fence and the node where it runs."""
 
     value: int
@@ -37,184 +35,158 @@ class Running:
     node: str
 
 
+def three_nodes(store: str = "raft", keys: Sequence[str] = KEYS) -> RealCluster:
+    """Return the cluster of the demo, not yet started. Its network needs no privileges. Raises `ConfigError`."""
+    spec = RealSpec("quorate.demo.workload:Demo", nodes=3, network="proxy")
+    cluster = RealCluster(spec, arguments=[keys], store=store, apps=spec.names)
+    cluster.writes = False
+    return cluster
+
+
+async def increment(cluster: RealCluster, rate: float) -> None:
+    """Run the clients for `ROUND_S` seconds."""
+    context, workload = cluster.context, cluster.workload
+    context.started_s = context.now
+    await carry_out(context, workload, workload.plan(context.stream, context.nodes, ROUND_S, rate))
+
+
 class Scene:
-    """Collects the cluster's events, and offers the steps methods to control and query the cluster."""
+    """Offers the steps methods to query the cluster, and to report. `stack` holds what has to end with the run."""
 
-    def __init__(self, clock: Clock, reporter: Reporter) -> None:
-        self.clock = clock
-        self.names = [name_of(number) for number in range(NAMES)]
-        self.keys = [counter_of(number) for number in range(COUNTERS)]
-        self.history = History(origin_s=clock.monotonic())
-        self.effects = EffectsStore(self.history)
-        self.fences: dict[str, int] = {}  # of every name, as its registration returned it
-        self.held: dict[str, dict[str, int]] = {}  # by process of a node: name -> fence, as reported
-        self.released_while_valid = 0
-        self.reconciled: list[dict[str, Any]] = []
-        self.drained: dict[str, str] = {}
-        self.cut: Child | None = None  # the node that is cut off, or was
-        self._reporter = reporter
-        self._step = StepReport("")
-        self._tasks: list[asyncio.Task[Any]] = []
-
-    def join(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RealCluster, reporter: Reporter, stack: AsyncExitStack) -> None:
         self.cluster = cluster
-        self.load = Load(cluster, self.clock, self.history, self.keys)
+        self.demo = cast(Demo, cluster.workload)
+        self.nodes = cluster.spec.names
+        self.fences: dict[str, int] = {}  # of every name, as its registration returned it
+        self.step = StepReport("")
+        self._reporter = reporter
+        self._stack = stack
+        self._clients: asyncio.Task[None] | None = None
+
+    @property
+    def now(self) -> float:
+        return self.cluster.context.now
+
+    async def start(self) -> None:
+        await self._stack.enter_async_context(self.cluster)
 
     def meanwhile(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """Start a task that runs concurrently with the step. It is cancelled at the end of the run."""
-        task = asyncio.ensure_future(work)
-        self._tasks.append(task)
+        """Start a task that runs concurrently with the steps. It is cancelled at the end of the run."""
+        task = asyncio.create_task(work)
+        self._stack.push_async_callback(lambda: asyncio.gather(task, return_exceptions=True))
+        self._stack.callback(task.cancel)
         return task
-
-    async def close(self) -> None:
-        """Stop the load, all other tasks and all processes."""
-        self.load.cancel()
-        for task in self._tasks:
-            task.cancel()
-        await self.cluster.close()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.load.ended()
-
-    # -- output --------------------------------------------------------------------------------------------
-
-    def enter(self, step: StepReport) -> None:
-        self._step = step
 
     def check(self, what: str, held: bool, found: str = "") -> None:
         """Record and show the result of a check."""
-        check = Check(what, held, found)
-        self._step.checks.append(check)
-        self._reporter.check(check)
+        self.step.checks.append(Check(what, held, found))
+        self._reporter.check(self.step.checks[-1])
 
     def note(self, text: str) -> None:
         """Show what the step is doing now."""
-        self._step.notes.append(text)
+        self.step.notes.append(text)
         self._reporter.note(text)
 
-    # -- events --------------------------------------------------------------------------------------------
+    async def until(self, what: str, condition: Callable[[], object], within_s: float = WAIT_S) -> float:
+        """Wait until the condition is true, and return the seconds that it took. Raises `StepFailed`."""
+        started_s = self.now
+        if not await self.cluster.until(condition, within_s):
+            raise StepFailed(f"this did not happen within {within_s:g} s: {what}")
+        return self.now - started_s
 
-    def hear(self, child: Child, record: dict[str, Any]) -> None:
-        """Record an event of a node."""
-        match record:
-            case {"event": "held", "key": key, "fence": fence, "at": at}:
-                self.held.setdefault(child.id, {})[key] = fence
-                self.history.note(at, child.id, "held", key, {"fence": fence, "owner": child.id})
-            case {"event": "released", "key": key, "fence": fence, "at": at, "valid": valid}:
-                self.held.setdefault(child.id, {}).pop(key, None)
-                self.released_while_valid += bool(valid)
-                self.history.note(at, child.id, "released", key, {"fence": fence, "owner": child.id})
-            case {"event": "effect", "key": key, "fence": fence}:
-                self.effects.take(self.clock.monotonic(), child, key, fence)
-            case {"event": "reconciled"}:
-                self.reconciled.append(record)
-            case {"event": "drained", "report": report}:
-                self.drained[child.id] = report
+    # -- nodes ---------------------------------------------------------------------------------------------
 
-    def buried(self, child: Child, at: float) -> None:
-        """Record that a process was certainly dead at this time, which released all its claims."""
-        for key, fence in self.held.pop(child.id, {}).items():
-            self.history.note(at, child.id, "released", key, {"fence": fence, "owner": child.id})
+    def others(self, but: str) -> list[str]:
+        return [node for node in self.nodes if node != but]
 
-    # -- queries -------------------------------------------------------------------------------------------
+    async def leader(self, among: Collection[str] = ()) -> str:
+        """Wait until these nodes, or all, have sessions and one of them leads. Returns that one."""
+        cluster, nodes = self.cluster, among or self.nodes
+        await self.until(
+            "the nodes have a leader and sessions",
+            lambda: cluster.leader() in nodes and all(map(cluster.serves, nodes)),
+        )
+        return str(cluster.leader())
 
-    async def until(self, what: str, holds: Callable[[], Awaitable[bool]], within_s: float = 15.0) -> float:
-        """Poll until `holds()` is true, and return the seconds that it took. Raises `StepFailed` after `within_s`."""
-        started = self.clock.monotonic()
-        try:
-            async with timeout(self.clock, within_s):
-                while True:
-                    try:
-                        if await holds():
-                            return self.clock.monotonic() - started
-                    except (ChildError, ChildGone):
-                        pass  # unknown at this moment
-                    await sleep(self.clock, _POLL_S)
-        except TimeoutError:
-            raise StepFailed(f"this did not happen within {within_s:g} s: {what}") from None
+    async def restart(self, *nodes: str) -> None:
+        await asyncio.gather(*(self.cluster.machines[node].start() for node in nodes))
+        await self.leader()
 
-    async def leader(self, among: list[Child] | None = None) -> Child:
-        """Wait until these nodes have a session and agree on a leader, and return it. Raises `StepFailed`."""
-        asked = among or self.cluster.serving
-        found: list[Child] = []
+    # -- counters ------------------------------------------------------------------------------------------
 
-        async def agreed() -> bool:
-            answers = await asyncio.gather(*(child.request("status") for child in asked))
-            leaders = {answer["leader"] for answer in answers}
-            if len(leaders) != 1 or not all(answer["session_valid"] for answer in answers):
-                return False
-            found[:] = [child for child in asked if child.node in leaders]
-            return bool(found)
+    def start_clients(self) -> None:
+        async def clients() -> None:
+            while not self.cluster.context.over:
+                await increment(self.cluster, RATE)
 
-        await self.until("all nodes have a session and agree on the leader", agreed)
-        return found[0]
+        self._clients = self.meanwhile(clients())
 
-    async def running(self, keys: list[str], at: Child) -> dict[str, Running]:
-        """Return where these counters run. The node `at` asks the counters themselves."""
-        answer = await at.request("read", keys=keys)
-        return {key: Running(**reading) for key, reading in answer.items()}
+    async def stop_clients(self) -> None:
+        assert self._clients is not None
+        self.cluster.context.over = True
+        await self._clients
 
-    async def at_work(self, keys: list[str], within_s: float = 15.0) -> float:
-        """Wait until each of these counters has acknowledged another increment, and return the seconds it took."""
-        before = {key: self.load.acknowledged[key] for key in keys}
+    def increments(self, since_s: float = 0.0, via: Collection[str] = ()) -> list[Op]:
+        """Return the invocations and completions since a time, through these nodes or through all."""
+        context, since_ns, nodes = self.cluster.context, since_s * 1e9, via or self.nodes
+        return [
+            op for op in context.entries if op.time_ns >= since_ns and context.homes.get(op.process) in nodes
+        ]
 
-        async def all_went_on() -> bool:
-            return all(self.load.acknowledged[key] > before[key] for key in keys)
+    def acknowledged(self, since_s: float = 0.0, via: Collection[str] = ()) -> "Tally[str | None]":
+        """Count the acknowledged increments, by counter."""
+        return Tally(op.key for op in self.increments(since_s, via) if op.type == "ok")
 
-        return await self.until("every counter acknowledges an increment", all_went_on, within_s)
+    async def at_work(self) -> float:
+        """Wait until each counter has acknowledged another increment, and return the seconds that it took."""
+        since_s = self.now
+        return await self.until(
+            "every counter acknowledges an increment", lambda: len(self.acknowledged(since_s)) == len(KEYS)
+        )
+
+    async def read(self, via: str, keys: Collection[str] = KEYS, not_on: str = "") -> dict[str, Reading]:
+        """Ask the counters themselves, through a node. Waits until they have left the node `not_on`."""
+        found = await self.cluster.context.on(via, self.demo.read, list(keys), not_on)
+        return {key: Reading(*reading) for key, reading in found.items()}
 
     async def settled(self) -> None:
         """Wait until every node runs counters and none has moved for a while. After a restart, some move to the node."""
-        places: dict[str, str] = {}
-        since = self.clock.monotonic()
-
-        async def quiet() -> bool:
-            nonlocal since
-            running = await self.running(self.keys, self.cluster.serving[0])
-            now = {key: one.node for key, one in running.items()}
-            if now != places:
-                places.clear()
-                places.update(now)
-                since = self.clock.monotonic()
-            everywhere = len(set(now.values())) == len(self.cluster.serving)
-            return everywhere and self.clock.monotonic() - since >= _QUIET_S
-
         self.note("waiting until the counters have moved to their places")
-        await self.until("the counters have moved to their places", quiet)
+        before: dict[str, str] = {}
+        while True:
+            places = {key: one.node for key, one in (await self.read(self.nodes[0])).items()}
+            if places == before and {*places.values()} == {*self.nodes}:
+                return
+            before = places
+            await self.cluster.context.sleep(QUIET_S)
+
+    # -- names ---------------------------------------------------------------------------------------------
+
+    async def take(self, names: list[str], nodes: Sequence[str]) -> tuple[bool, str]:
+        """Make the nodes register these names as soon as they are free.
+
+        Returns whether each got a higher fence than before, and what was measured.
+        """
+        started_s, on = self.now, self.cluster.context.on
+        answers = await asyncio.gather(
+            *(on(node, self.demo.take, names[number :: len(nodes)]) for number, node in enumerate(nodes))
+        )
+        fences = {name: fence for taken, _ in answers for name, fence in taken.items()}
+        higher = sum(fences[name] > self.fences.get(name, 0) for name in names)
+        self.fences |= fences
+        found = f"{higher:,} of {len(names):,} within {self.now - started_s:.2f} s"
+        if refused := sum(count for _, count in answers):
+            found += f"; {refused} earlier attempts were refused"
+        return higher == len(names), found
 
     async def agree_on_names(self) -> tuple[bool, str]:
         """Return whether all nodes find the same process for each name, with the expected fence; and a summary."""
-        children = self.cluster.serving
-        views: list[dict[str, list[Any]]] = await asyncio.gather(
-            *(child.request("lookup", names=self.names) for child in children)
-        )
-        wrong = [
-            name
-            for name in self.names
-            if any(view.get(name) != views[0].get(name) for view in views)
-            or views[0].get(name, [None, None])[1] != self.fences.get(name)
-        ]
-        asked = len(children) * len(self.names)
-        if wrong:
-            seen = [view.get(wrong[0]) for view in views]
-            known = self.fences.get(wrong[0])
-            return False, f"{len(wrong)} differ, the first is {wrong[0]}: {seen}, known: {known}"
-        return True, f"{asked:,} linearizable look-ups from {len(children)} nodes"
-
-    async def take_over_names(self, names: list[str], children: list[Child]) -> tuple[bool, str, int]:
-        """Make these nodes register names of other nodes as soon as they are free.
-
-        Returns whether each got a higher fence than before, what was measured, and how many attempts were refused.
-        """
-        started = self.clock.monotonic()
-        shares = [names[number :: len(children)] for number in range(len(children))]
-        answers = await asyncio.gather(
-            *(child.request("take", names=share) for child, share in zip(children, shares, strict=True))
-        )
-        fences: dict[str, int] = {}
-        for answer in answers:
-            fences |= answer["fences"]
-        higher = sum(fences.get(name, 0) > self.fences[name] for name in names)
-        self.fences |= fences
-        took_s = self.clock.monotonic() - started
-        refused = sum(answer["refused"] for answer in answers)
-        return higher == len(names), f"{higher} of {len(names)} within {took_s:.2f} s", refused
+        views = await on_all(self.cluster.context, self.demo.look_up)
+        for name in NAMES:
+            first, *others = seen = [views[node][name] for node in self.nodes]
+            if first is None or first[1] != self.fences[name] or any(other != first for other in others):
+                return (
+                    False,
+                    f"{name} was registered with the fence {self.fences[name]}, but they find {seen}",
+                )
+        return True, f"{len(views) * len(NAMES):,} linearizable look-ups from {len(views)} nodes"

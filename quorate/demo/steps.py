@@ -2,364 +2,251 @@
 
 import asyncio
 from collections import Counter as Tally
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import pairwise
 
-from quorate.jepsen_like.checkers import (
-    Verdict,
-    check_claims,
-    check_counter_replies,
-    check_counters,
-    check_fences,
-    claim_intervals,
-)
+from quorate.jepsen_like.checkers import claim_intervals
+from quorate.jepsen_like.history import Op
+from quorate.jepsen_like.workloads import PlannedOp, carry_out
 
-from .cluster import Child
-from .scene import Running, Scene
-from .settings import BURST, short
+from .scene import Reading, Scene
+from .workload import KEYS, NAMES
 
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """A title, and the function that runs and checks the step."""
-
-    title: str
-    run: Callable[[Scene], Awaitable[None]]
+BURST = 100  # increments of one counter while it moves
+PROMISES = {
+    "counters": "every counter: acknowledged <= value <= attempted",
+    "replies": "no value was returned twice, and none came from old state",
+    "fences": "no effect was accepted from a lower fence after a higher one",
+    "claims": "no name ever had two owners at the same time",
+    "errors": "every error was a documented one",
+}
+"""What the checkers of the history stand for."""
 
 
 async def start_nodes(scene: Scene) -> None:
-    children = await scene.cluster.start_all()
-    leader = await scene.leader()
-    pids = {child.process.pid for child in children}
+    await scene.start()
+    pids = {machine.pid for machine in scene.cluster.machines.values()}
     scene.check("three nodes run in three processes, each with its own data directory", len(pids) == 3)
-    scene.check("they agree on a leader, and each has a session", True, f"the leader is {short(leader.node)}")
+    scene.check("they elect a leader, and each has a session", True, f"the leader is {await scene.leader()}")
 
 
 async def register_names(scene: Scene) -> None:
-    children = scene.cluster.serving
-    started = scene.clock.monotonic()
-    answers = await asyncio.gather(
-        *(
-            child.request("register", names=scene.names[number :: len(children)])
-            for number, child in enumerate(children)
-        )
-    )
-    took_s = scene.clock.monotonic() - started
-    for answer in answers:
-        scene.fences |= answer
-    rate = f"{len(scene.fences) / took_s:,.0f} a second, each durable"
-    scene.check(f"{len(scene.names):,} processes are registered", len(scene.fences) == len(scene.names), rate)
+    started_s = scene.now
+    registered, _ = await scene.take(NAMES, scene.nodes)
+    rate = f"{len(NAMES) / (scene.now - started_s):,.0f} a second, each durable"
+    scene.check(f"{len(NAMES):,} processes are registered", registered, rate)
 
 
 async def look_up(scene: Scene) -> None:
-    agreed, found = await scene.agree_on_names()
-    scene.check("look-ups from every node find the same processes", agreed, found)
+    scene.check("look-ups from every node find the same processes", *await scene.agree_on_names())
 
 
 async def start_counters(scene: Scene) -> None:
-    children = scene.cluster.serving
-    await asyncio.gather(*(child.request("start", keys=scene.keys) for child in children))
-    views = await asyncio.gather(*(scene.running(scene.keys, child) for child in children))
-    same = all(view == views[0] for view in views)
-    spread = Tally(short(running.node) for running in views[0].values())
+    await asyncio.gather(*map(scene.read, scene.nodes))
+    first, *others = await asyncio.gather(*map(scene.read, scene.nodes))
+    spread = Tally(reading.node for reading in first.values())
     scene.check(
-        f"{len(scene.keys)} counters, each started by all three nodes, run only once",
-        same and len(views[0]) == len(scene.keys),
+        f"{len(KEYS)} counters, each started by all three nodes, run only once",
+        all(other == first for other in others),
         ", ".join(f"{count} on {node}" for node, count in sorted(spread.items())),
     )
-    scene.load.start()
-    took_s = await scene.at_work(scene.keys)
-    scene.check("every counter accepts increments from the client", True, f"within {took_s:.2f} s")
+    scene.start_clients()
+    scene.check(
+        "every counter accepts increments from the clients", True, f"within {await scene.at_work():.2f} s"
+    )
 
 
 async def move_counter(scene: Scene) -> None:
-    key = scene.keys[0]
-    child = scene.cluster.serving[0]
-    before = (await scene.running([key], child))[key]
-    target = next(other for other in scene.cluster.serving if other.node != before.node)
-    scene.note(f"moving {key} from {short(before.node)} to {short(target.node)} under load")
-    moved = False
-    bursting = scene.meanwhile(scene.load.burst(key, BURST, lambda: not moved))
-    try:
-        await child.request("move", key=key, to=target.node)
+    context, key, via = scene.cluster.context, KEYS[0], scene.nodes[0]
+    before = (await scene.read(via, [key]))[key]
+    target, started_s = scene.others(before.node)[0], scene.now
+    scene.note(f"moving {key} from {before.node} to {target} under load")
 
-        async def arrived() -> bool:
-            return (await scene.running([key], child))[key].node == target.node
+    async def move() -> tuple[Reading, float]:
+        await context.on(via, scene.demo.move, key, target)
+        return (await scene.read(via, [key], not_on=before.node))[key], scene.now - started_s
 
-        took_s = await scene.until(f"{key} runs on {target.node}", arrived)
-    except BaseException:
-        bursting.cancel()
-        raise
-    moved = True
-    outcomes = await bursting
-    after = (await scene.running([key], child))[key]
+    moving = scene.meanwhile(move())
+    while not moving.done():
+        burst = [
+            PlannedOp(scene.now - context.started_s, number % 6, "increment", key) for number in range(BURST)
+        ]
+        await carry_out(context, scene.demo, burst)
+    after, took_s = moving.result()
     scene.check(
         "a counter moves to another node under load, with its state and a higher fence",
-        after.fence > before.fence and after.value >= before.value,
-        f"{short(before.node)} fence {before.fence} -> {short(after.node)} fence {after.fence}, in {took_s:.2f} s",
+        after.node == target and after.fence > before.fence and after.value >= before.value,
+        f"{before.node} fence {before.fence} -> {after.node} fence {after.fence}, in {took_s:.2f} s",
     )
-    scene.check(
-        "no increment was lost or refused during the move",
-        outcomes.keys() == {"ok"},
-        f"{outcomes['ok']} acknowledged, {outcomes['info']} unknown, {outcomes['fail']} failed",
-    )
+    during = [op for op in scene.increments(started_s) if op.key == key]
+    scene.check("no increment was lost or refused during the move", *_all_acknowledged(during))
 
 
 async def kill_leader(scene: Scene) -> None:
-    leader = await scene.leader()
-    survivors = scene.cluster.others(leader)
-    victims, counters = list(scene.held[leader.id]), await _counters_on(scene, leader, survivors[0])
-    scene.note(f"SIGKILL for {_load_of(leader, victims, counters)}")
-    killed_at = scene.clock.monotonic()
-    scene.buried(leader, await scene.cluster.kill(leader))
-    taking = scene.meanwhile(scene.take_over_names(victims, survivors))
+    leader, names, counters = await _aim_at_leader(scene, "SIGKILL for")
+    survivors, killed_s = scene.others(leader), scene.now
+    await scene.cluster.machines[leader].kill()
+    taking = scene.meanwhile(scene.take(names, survivors))
     await scene.leader(survivors)
-    scene.check("the others elect a leader", True, f"after {scene.clock.monotonic() - killed_at:.2f} s")
-    higher, found, refused = await taking
+    scene.check("the others elect a leader", True, f"after {scene.now - killed_s:.2f} s")
+    scene.check("its names are released and registered elsewhere, each with a higher fence", *await taking)
+    await _check_counters_elsewhere(scene, counters, leader, killed_s)
+    await scene.restart(leader)
     scene.check(
-        "its names are released and registered elsewhere, each with a higher fence",
-        higher,
-        f"{found}; {refused} earlier attempts were refused",
+        "the killed node restarts from its data directory, and all three agree", *await scene.agree_on_names()
     )
-    await _check_counters_elsewhere(scene, counters, leader, survivors[0], killed_at)
-    await scene.cluster.start(leader.node)
-    await scene.leader()
-    agreed, found = await scene.agree_on_names()
-    scene.check("the killed node restarts from its data directory, and all three agree", agreed, found)
 
 
 async def cut_off(scene: Scene) -> None:
     await scene.settled()
-    cut = await scene.leader()
-    majority = scene.cluster.others(cut)
-    victims, counters = list(scene.held[cut.id]), await _counters_on(scene, cut, majority[0])
-    scene.note(f"cutting off {_load_of(cut, victims, counters)}")
-    cut_at = (await cut.request("isolate"))["at"]
-    taking = scene.meanwhile(scene.take_over_names(victims, majority))
-    answers: list[str] = []
-
-    async def refused() -> bool:
-        answers.append(await cut.request("probe", name=f"probe/{len(answers)}", timeout_s=0.5))
-        return answers[-1] == "NoQuorum"
-
-    await scene.until("the minority reports NoQuorum", refused)
-
-    async def all_lost() -> bool:
-        return not scene.held[cut.id]
-
-    await scene.until("every claim of the cut-off node has ended", all_lost)
-    via_cut = scene.load.acknowledged_via[cut.node]
-    higher, found, attempts = await taking
-    scene.check(
-        "the minority reports NoQuorum", "registered" not in answers, f"replies: {', '.join(answers)}"
-    )
-    gap_s, overlaps = _gap(scene, victims, cut)
+    cut, names, counters = await _aim_at_leader(scene, "cutting off")
+    context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
+    await scene.cluster.isolate(cut)
+    taking = scene.meanwhile(scene.take(names, scene.others(cut)))
+    replies = await context.on(cut, demo.probe)
+    scene.check("the minority reports NoQuorum", replies[-1] == "NoQuorum", f"replies: {', '.join(replies)}")
+    await scene.until("every claim of the cut-off node has ended", lambda: not demo.held[cut])
+    lost_s, taken = scene.now, await taking
+    intervals = claim_intervals(context.history)
+    gaps_ms = [
+        (new.from_ns - old.until_ns) / 1e6 for name in names for old, new in pairwise(intervals[name][-2:])
+    ]
     scene.check(
         "each of its claims ended before another node got the name",
-        not overlaps and scene.released_while_valid == 0,
-        f"by at least {gap_s * 1000:,.0f} ms, over {len(victims)} names; {attempts} earlier attempts were refused",
+        len(gaps_ms) == len(names) and all(gap > 0 for gap in gaps_ms) and not demo.released_while_valid,
+        f"by at least {min(gaps_ms, default=0):,.0f} ms, over {len(names)} names",
     )
-    scene.check("its names are registered by the majority, each with a higher fence", higher, found)
-    await _check_counters_elsewhere(scene, counters, cut, majority[0], cut_at)
-    took_s = await scene.at_work(scene.keys)
+    scene.check("its names are registered by the majority, each with a higher fence", *taken)
+    await _check_counters_elsewhere(scene, counters, cut, cut_s)
+    took_s = await scene.at_work()
     scene.check(
         "all counters continue on the majority", True, f"each acknowledged again within {took_s:.2f} s"
     )
-    scene.check("the cut-off node acknowledges nothing", scene.load.acknowledged_via[cut.node] == via_cut)
-    await _check_late_effects(scene, counters, cut)
-    scene.cut = cut
+    scene.check("the cut-off node acknowledges nothing", not scene.acknowledged(lost_s, via=[cut]))
+    # Writes of the old owners arrive after those of the new ones, as if the network had delayed them.
+    accepted = [demo.write(context, key, old.fence, cut) for key, old in counters.items()]
+    scene.check(
+        "an effect of the old owner that arrives late is refused by its fence",
+        not any(accepted),
+        f"{len(accepted)} sent, {accepted.count(False)} refused",
+    )
 
 
 async def heal(scene: Scene) -> None:
-    cut = scene.cut
-    assert cut is not None, "no node was cut off"
-    evidence = await cut.request("heal")
-    held = evidence["bytes_held_in"] + evidence["bytes_held_out"]
-    scene.check("the cut was real", held > 0, f"{held:,} bytes were held back")
+    blocked = await scene.cluster.heal()
+    scene.check("the cut was real", blocked > 0, f"{blocked:,} pieces of traffic were held back")
     await scene.leader()
-    agreed, found = await scene.agree_on_names()
-    scene.check("all three nodes agree again", agreed, found)
-    via_cut = scene.load.acknowledged_via[cut.node]
-
-    async def works_again() -> bool:
-        return scene.load.acknowledged_via[cut.node] > via_cut
-
-    await scene.until("increments through the healed node are acknowledged", works_again)
-    ahead = [told for told in scene.reconciled if told["parked_value"] > told["value"]]
+    scene.check("all three nodes agree again", *await scene.agree_on_names())
+    since_s = scene.now
+    await scene.until(
+        "increments through every node are acknowledged",
+        lambda: all(scene.acknowledged(since_s, via=[node]) for node in scene.nodes),
+    )
+    reconciled = scene.cluster.context.history.notes("reconciled")
     scene.check(
         "the cut-off node had acknowledged nothing that the new owners lack",
-        not ahead,
-        f"{len(scene.reconciled)} of its counters had unsaved state, which the new owners received",
+        not any(op.value["ahead"] for op in reconciled),
+        f"{len(reconciled)} of its counters had unsaved state, which the new owners received",
     )
 
 
 async def drain(scene: Scene) -> None:
     await scene.settled()
-    leaving = await scene.leader()
-    others = scene.cluster.others(leaving)
-    await scene.load.excuse(leaving.node)
-    victims, counters = list(scene.held[leaving.id]), await _counters_on(scene, leaving, others[0])
-    scene.note(f"SIGTERM for {_load_of(leaving, victims, counters)}")
-    before = scene.load.outcomes.copy()
-    started = scene.clock.monotonic()
-    taking = scene.meanwhile(scene.take_over_names(victims, others))
-    code = await scene.cluster.terminate(leaving)
-    took_s = scene.clock.monotonic() - started
+    leaving, names, counters = await _aim_at_leader(scene, "SIGTERM for")
+    machine, others, started_s = scene.cluster.machines[leaving], scene.others(leaving), scene.now
+    taking = scene.meanwhile(scene.take(names, others))
+    with scene.cluster.holding([leaving]):
+        await machine.terminate()
+        await machine.exited()
+    assert machine.end is not None
     scene.check(
         "after SIGTERM, a node is drained and exits with code 0",
-        code == 0,
-        f"exit code {code} after {took_s:.2f} s",
+        machine.end.kind == "stopped",
+        machine.end.detail or f"after {scene.now - started_s:.2f} s",
     )
-    await _check_counters_elsewhere(scene, counters, leaving, others[0], started)
-    lost = scene.load.outcomes - before
+    await _check_counters_elsewhere(scene, counters, leaving, started_s)
     scene.check(
-        "no increment was lost or refused during the drain",
-        lost["info"] == lost["fail"] == 0,
-        f"{lost['ok']} acknowledged, {lost['info']} unknown, {lost['fail']} failed",
+        "no increment through the other nodes was lost or refused during the drain",
+        *_all_acknowledged(scene.increments(started_s, via=others)),
     )
-    higher, found, _ = await taking
-    scene.check("its names are registered elsewhere, each with a higher fence", higher, found)
-    await scene.cluster.start(leaving.node)
-    scene.load.readmit(leaving.node)
-    await scene.leader()
+    scene.check("its names are registered elsewhere, each with a higher fence", *await taking)
+    await scene.restart(leaving)
 
 
 async def kill_all(scene: Scene) -> None:
-    children = scene.cluster.serving
-    acknowledged = scene.load.acknowledged.copy()
     scene.note("SIGKILL for all three nodes at the same time, under load")
-    for child in children:
-        child.kill()
-    for child in children:
-        scene.buried(child, await scene.cluster.kill(child))
-    killed_at = scene.clock.monotonic()
-    started = await scene.cluster.start_all()
-    await scene.leader()
-    scene.check(
-        "the cluster recovers after a SIGKILL of all nodes",
-        True,
-        f"with a leader {scene.clock.monotonic() - killed_at:.2f} s after the kill",
-    )
-    higher, found, _ = await scene.take_over_names(scene.names, started)
-    scene.check(
-        f"all {len(scene.names):,} names are registered again, each with a higher fence", higher, found
-    )
-    await scene.at_work(scene.keys)
-    running = await scene.running(scene.keys, started[0])
-    short = [key for key in scene.keys if running[key].value < acknowledged[key]]
+    await asyncio.gather(*(machine.kill() for machine in scene.cluster.machines.values()))
+    acknowledged, killed_s = scene.acknowledged(), scene.now
+    await scene.restart(*scene.nodes)
+    found = f"with a leader {scene.now - killed_s:.2f} s after the kill"
+    scene.check("the cluster recovers after a SIGKILL of all nodes", True, found)
+    taken = await scene.take(NAMES, scene.nodes)
+    scene.check(f"all {len(NAMES):,} names are registered again, each with a higher fence", *taken)
+    await scene.at_work()
+    lost = [key for key, one in (await scene.read(scene.nodes[0])).items() if one.value < acknowledged[key]]
     scene.check(
         "nothing that was acknowledged before the kill is lost",
-        not short,
-        f"{acknowledged.total():,} increments of {len(scene.keys)} counters"
-        + (f"; lost in {short}" if short else ""),
+        not lost,
+        f"lost in {lost}" if lost else f"{acknowledged.total():,} increments of {len(KEYS)} counters",
     )
 
 
-async def settle_accounts(scene: Scene) -> None:
-    await scene.load.stop()
-    children = scene.cluster.serving
-    views = await asyncio.gather(*(scene.running(scene.keys, child) for child in children))
-    finals = {key: running.value for key, running in views[0].items()}
-    scene.check("every node reads the same values", all(view == views[0] for view in views))
-    outcomes = scene.load.outcomes
-    errors = scene.load.errors()
-    scene.note(
-        f"{outcomes['ok']} acknowledged, {outcomes['info']} unknown, {outcomes['fail']} failed ({errors})"
-    )
-    _check_verdict(
-        scene, "every counter: acknowledged <= value <= attempted", check_counters(scene.history, finals)
-    )
-    _check_verdict(
-        scene,
-        "no value was returned twice, and none came from old state",
-        check_counter_replies(scene.history),
-    )
-    _check_verdict(
-        scene, "no effect was accepted from a lower fence after a higher one", check_fences(scene.history)
-    )
-    _check_verdict(scene, "no name ever had two owners at the same time", check_claims(scene.history))
-    agreed, found = await scene.agree_on_names()
-    scene.check("all nodes agree on all names", agreed, found)
+async def check_history(scene: Scene) -> None:
+    await scene.stop_clients()
+    context, findings = scene.cluster.context, scene.cluster.findings
+    views = await asyncio.gather(*map(scene.read, scene.nodes))
+    values = [{key: reading.value for key, reading in view.items()} for view in views]
+    scene.check("every node reads the same values", all(one == values[0] for one in values))
+    for key, value in values[0].items():
+        context.note("demo", "final", key, value)
+    outcomes = Tally(pair.outcome for pair in context.history.pairs("increment"))
+    scene.note(f"{outcomes['ok']:,} acknowledged, {outcomes['info']} unknown, {outcomes['fail']} failed")
+    for verdict in scene.demo.check(context)[0]:
+        scene.check(PROMISES[verdict.checker], verdict.valid, next(iter(verdict.problems), verdict.summary))
+    scene.check("all nodes agree on all names", *await scene.agree_on_names())
+    scene.check("no node has exited by itself", not findings, "; ".join(findings))
 
 
-STEPS = (
-    Step("Three nodes start", start_nodes),
-    Step("1,000 processes get names", register_names),
-    Step("Look-ups agree", look_up),
-    Step("50 singleton counters start", start_counters),
-    Step("A counter moves under load", move_counter),
-    Step("The leader is killed", kill_leader),
-    Step("A node is cut off", cut_off),
-    Step("The cut heals", heal),
-    Step("A node is drained", drain),
-    Step("All nodes are killed", kill_all),
-    Step("The final results are checked", settle_accounts),
-)
+STEPS: dict[str, Callable[[Scene], Awaitable[None]]] = {
+    "Three nodes start": start_nodes,
+    "1,000 processes get names": register_names,
+    "Look-ups agree": look_up,
+    "50 singleton counters start": start_counters,
+    "A counter moves under load": move_counter,
+    "The leader is killed": kill_leader,
+    "A node is cut off": cut_off,
+    "The cut heals": heal,
+    "A node is drained": drain,
+    "All nodes are killed": kill_all,
+    "The final results are checked": check_history,
+}
 
 
-def _check_verdict(scene: Scene, what: str, verdict: Verdict) -> None:
-    scene.check(
-        what,
-        verdict.valid,
-        verdict.summary if verdict.outcome != "unknown" else f"unknown: {verdict.summary}",
-    )
-
-
-def _load_of(leader: Child, names: list[str], counters: dict[str, Running]) -> str:
-    return f"the leader {short(leader.node)}, with {len(names)} names and {len(counters)} counters"
-
-
-async def _counters_on(scene: Scene, child: Child, asked: Child) -> dict[str, Running]:
-    """Return the counters that run on a node."""
-    running = await scene.running(scene.keys, asked)
-    return {key: one for key, one in running.items() if one.node == child.node}
+async def _aim_at_leader(scene: Scene, action: str) -> tuple[str, list[str], dict[str, Reading]]:
+    """Announce a fault. Returns the leader, its names and its counters."""
+    leader = await scene.leader()
+    names = list(scene.demo.held[leader])
+    counters = {key: one for key, one in (await scene.read(leader)).items() if one.node == leader}
+    scene.note(f"{action} the leader {leader}, with {len(names)} names and {len(counters)} counters")
+    return leader, names, counters
 
 
 async def _check_counters_elsewhere(
-    scene: Scene, before: dict[str, Running], left: Child, asked: Child, since: float
+    scene: Scene, before: dict[str, Reading], left: str, since_s: float
 ) -> None:
-    keys = list(before)
-    acknowledged = {key: scene.load.acknowledged[key] for key in keys}
-    now: dict[str, Running] = {}
-
-    async def all_elsewhere() -> bool:
-        now.update(await scene.running(keys, asked))
-        return all(running.node != left.node for running in now.values())
-
-    await scene.until("its counters run elsewhere", all_elsewhere)
-    took_s = scene.clock.monotonic() - since
-    wrong = [key for key in keys if now[key].fence <= before[key].fence or now[key].value < acknowledged[key]]
+    acknowledged = scene.acknowledged()
+    after = await scene.read(scene.others(left)[0], before, not_on=left)
+    wrong = [
+        key for key, one in after.items() if one.fence <= before[key].fence or one.value < acknowledged[key]
+    ]
     scene.check(
         "its counters run elsewhere, with all acknowledged increments and higher fences",
         not wrong,
-        f"all {len(keys)} within {took_s:.2f} s" + (f"; failed for {wrong}" if wrong else ""),
+        f"failed for {wrong}" if wrong else f"all {len(before)} within {scene.now - since_s:.2f} s",
     )
 
 
-async def _check_late_effects(scene: Scene, before: dict[str, Running], left: Child) -> None:
-    """Send writes of the old owners after those of the new ones, as if the network had delayed them."""
-
-    async def new_owners_wrote() -> bool:
-        return all(scene.effects.highest(key) > running.fence for key, running in before.items())
-
-    await scene.until("the new owners have had effects", new_owners_wrote)
-    now = scene.clock.monotonic()
-    taken = [scene.effects.take(now, left, key, running.fence) for key, running in before.items()]
-    scene.check(
-        "an effect of the old owner that arrives late is refused by its fence",
-        not any(taken),
-        f"{len(taken)} sent, {taken.count(False)} refused",
-    )
-
-
-def _gap(scene: Scene, names: list[str], left: Child) -> tuple[float, int]:
-    """Return the shortest time between a claim of this node and the next claim, and the number of overlaps."""
-    gaps: list[float] = []
-    intervals = claim_intervals(scene.history)
-    for name in names:
-        held = intervals[name]
-        for earlier, later in pairwise(held):
-            if earlier.owner == left.id:
-                gaps.append((later.from_ns - earlier.until_ns) / 1e9)
-    return min(gaps, default=0.0), sum(gap <= 0 for gap in gaps) + (len(gaps) < len(names))
+def _all_acknowledged(increments: Iterable[Op]) -> tuple[bool, str]:
+    types = Tally(op.type for op in increments)
+    found = f"{types['ok']} acknowledged, {types['info']} unknown, {types['fail']} failed"
+    return types["ok"] > 0 and not types["info"] and not types["fail"], found

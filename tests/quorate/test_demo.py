@@ -6,11 +6,14 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
 
 from quorate.cli.failures import DONE, INTERRUPTED
+from quorate.demo import demo
+from quorate.demo.steps import start_nodes
 
 
 def start(tmp_path: Path, *options: str) -> "subprocess.Popen[str]":
@@ -36,12 +39,14 @@ def is_running(pid: int) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("store", ["raft", pytest.param("etcd", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "store", ["raft", *(pytest.param(store, marks=pytest.mark.long) for store in ("etcd", "pysyncobj"))]
+)
 def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
     if store == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
-    demo = start(tmp_path, "--json", "--store", store)
-    out, err = demo.communicate(timeout=110)
+    command = start(tmp_path, "--json", "--store", store)
+    out, err = command.communicate(timeout=110)
     report = json.loads(out)
     failed = [
         check
@@ -49,9 +54,9 @@ def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
         for check in [*step["checks"], {"what": step["error"], "held": not step["error"]}]
         if not check["held"]
     ]
-    assert (failed, err, demo.returncode) == ([], "", DONE)
+    assert (failed, err, command.returncode) == ([], "", DONE)
     assert len(report["steps"]) == 11
-    assert list(tmp_path.iterdir()) == []
+    assert list(tmp_path.glob("*/*")) == []
 
 
 @pytest.mark.slow
@@ -59,14 +64,32 @@ def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.long
 def test_a_demo_that_is_ended_leaves_nothing_behind(tmp_path: Path, number: signal.Signals) -> None:
-    demo = start(tmp_path, "--plain")
-    assert demo.stdout is not None
-    while not demo.stdout.readline().startswith("[4/"):
-        assert demo.poll() is None
-    nodes = children_of(demo.pid)
-    assert len(nodes) == 3 and len(list(tmp_path.iterdir())) == 1
-    demo.send_signal(number)
-    _, err = demo.communicate(timeout=30)
-    assert (err, demo.returncode) == ("", INTERRUPTED)
+    command = start(tmp_path, "--plain")
+    assert command.stdout is not None
+    while not command.stdout.readline().startswith("[4/"):
+        assert command.poll() is None
+    nodes = children_of(command.pid)
+    assert len(nodes) == 3 and len(list(tmp_path.glob("*/*"))) == 1
+    command.send_signal(number)
+    _, err = command.communicate(timeout=30)
+    assert (err, command.returncode) == ("", INTERRUPTED)
     assert not any(is_running(pid) for pid in nodes)
-    assert list(tmp_path.iterdir()) == []
+    assert list(tmp_path.glob("*/*")) == []
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_step_that_cannot_be_finished_ends_the_demo_and_keeps_the_evidence(tmp_path, monkeypatch, capsys):
+    async def wait(scene):
+        await scene.until("the sun rises", lambda: False, within_s=0.1)
+
+    monkeypatch.setattr("quorate.demo.main.STEPS", {"Start": start_nodes, "Wait": wait, "Again": wait})
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    assert demo(as_json=True) == 1
+    report = json.loads(capsys.readouterr().out)
+    errors = [step["error"] for step in report["steps"]]
+    assert errors == ["", "StepFailed: this did not happen within 0.1 s: the sun rises"]
+    (kept,) = tmp_path.glob("quorate-demo-*")
+    assert report["verdict"].endswith(str(kept))
+    assert (kept / "history.jsonl").exists() and "ready" in (kept / "n1" / "log").read_text()
+    assert list((kept / "n3" / "disk" / "data").iterdir())

@@ -1,99 +1,76 @@
 """The parts of the demo detect violated guarantees, so its verdict can be trusted."""
 
-import asyncio
 import io
 import json
-from typing import Any, cast
 
 import pytest
 from rich.console import Console
 
-from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.cluster import Child, EffectsStore
-from quorate.demo.pipes import encode, read_lines
-from quorate.demo.ports import free_ports
-from quorate.demo.report import Check, Plain, Report, Rich, Silent, StepReport
-from quorate.demo.scene import Scene, StepFailed
-from quorate.demo.steps import STEPS
-from quorate.jepsen_like.checkers import check_claims, check_fences
-from quorate.jepsen_like.history import History
-from tests.support import ManualClock, run
+from quorate import NoQuorum, OutcomeUnknown, Overloaded
+from quorate.core import sleep
+from quorate.demo.report import Check, Json, Plain, Report, Rich, StepReport
+from quorate.demo.workload import CONCURRENT, NAMES, Demo
+from quorate.jepsen_like import Simulation, check_claims, check_fences, simulate
+from quorate.jepsen_like.simulation import SimEvent
+from quorate.jepsen_like.workloads import RunContext, SimContext
 
 
-class _Life:
-    """The part of `Child` that the scene needs for events."""
-
-    def __init__(self, life: str) -> None:
-        self.id = life
+class Context(RunContext):
+    now = 2.0
 
 
-def life(name: str) -> Child:
-    return cast("Child", _Life(name))
+def test_effects_of_a_lower_fence_are_refused_once_a_higher_one_was_seen():
+    demo, context = Demo(), Context(["a", "b"])
+    writes = [(3, "a"), (3, "a"), (8, "b"), (3, "a"), (8, "b")]
+    assert [demo.write(context, "c", *write) for write in writes] == [True, True, True, False, True]
+    assert check_fences(context.history).valid
 
 
-def test_effects_of_a_lower_fence_are_refused_once_a_higher_one_was_seen() -> None:
-    history = History()
-    store = EffectsStore(history)
-    taken = [
-        store.take(float(number), life(owner), "c", fence)
-        for number, (owner, fence) in enumerate([("a#1", 3), ("a#1", 3), ("b#1", 8), ("a#1", 3), ("b#1", 8)])
-    ]
-    assert taken == [True, True, True, False, True]
-    assert (store.accepted, store.refused) == (4, 1)
-    assert check_fences(history).valid
+def test_claims_that_overlap_are_seen_by_the_times_of_their_nodes():
+    demo, context = Demo(), Context(["a", "b", "c"])
+    demo.hold(context, "a", "n", 3, 1.0)
+    demo.hold(context, "b", "n", 8, 2.0)
+    demo.release(context, "a", "n", 1.9)
+    assert check_claims(context.history).valid
+    demo.hold(context, "c", "n", 9, 3.0)
+    demo.release(context, "b", "n", 3.1, valid=True)
+    assert check_claims(context.history).outcome == "invalid"
+    assert demo.released_while_valid == 1
 
 
-# -- events of the scene -----------------------------------------------------------------------------------
+@pytest.mark.parametrize(("taken_s", "outcome"), [(1.5, "invalid"), (2.5, "valid")])
+def test_the_claims_of_a_killed_node_end_when_it_is_dead_for_certain(taken_s, outcome):
+    demo, context = Demo(), Context(["a", "b"])
+    demo.hold(context, "a", "n", 3, 1.0)
+    demo.happened(context, SimEvent(1.1, "killed", "a", ""))
+    demo.hold(context, "b", "n", 8, taken_s)
+    assert check_claims(context.history).outcome == outcome
 
 
-def held(key: str, fence: int, at: float) -> dict[str, Any]:
-    return {"event": "held", "key": key, "fence": fence, "at": at}
+@pytest.mark.parametrize("error", [NoQuorum, OutcomeUnknown, Overloaded])
+def test_a_node_takes_names_a_few_at_a_time_and_retries_after_a_transient_error(error):
+    names, failed, waiting, counts = NAMES[: 2 * CONCURRENT], set(), set(), []
 
+    async def main():
+        async with Simulation(nodes=1) as sim:
+            registry = sim.node("n1").registry
+            register = registry.register
 
-def released(key: str, fence: int, at: float, *, valid: bool = False) -> dict[str, Any]:
-    return {"event": "released", "key": key, "fence": fence, "at": at, "valid": valid, "reason": "ClaimLost"}
+            async def hindered(name, pid):
+                waiting.add(name)
+                counts.append(len(waiting))
+                await sleep(sim.clock, 0.1)
+                waiting.remove(name)
+                if name not in failed:
+                    failed.add(name)
+                    raise error("the store is busy")
+                return await register(name, pid)
 
+            vars(registry)["register"] = hindered
+            return await SimContext(sim, 0).on("n1", Demo().take, names)
 
-def test_claims_that_overlap_are_seen_by_the_times_of_their_witnesses() -> None:
-    scene = Scene(ManualClock(), Plain())
-    scene.hear(life("a#1"), held("n", 3, 1001.0))
-    scene.hear(life("b#1"), held("n", 8, 1002.0))
-    scene.hear(life("a#1"), released("n", 3, 1001.9))
-    assert check_claims(scene.history).valid
-    scene.hear(life("c#1"), held("n", 9, 1003.0))
-    scene.hear(life("b#1"), released("n", 8, 1003.1))
-    assert check_claims(scene.history).outcome == "invalid"
-
-
-def test_the_claims_of_a_process_end_when_it_is_dead_for_certain() -> None:
-    scene = Scene(ManualClock(), Plain())
-    scene.hear(life("a#1"), held("n", 3, 1001.0))
-    scene.buried(life("a#1"), 1002.0)
-    scene.hear(life("b#1"), held("n", 8, 1001.5))
-    assert check_claims(scene.history).outcome == "invalid"
-
-
-def test_a_claim_that_was_still_valid_when_its_process_was_told_is_counted() -> None:
-    scene = Scene(ManualClock(), Plain())
-    scene.hear(life("a#1"), held("n", 3, 1001.0))
-    scene.hear(life("a#1"), released("n", 3, 1002.0, valid=True))
-    assert scene.released_while_valid == 1
-
-
-def test_what_does_not_happen_in_time_fails_the_step() -> None:
-    async def main() -> None:
-        clock = ManualClock()
-        scene = Scene(clock, Plain())
-
-        async def never() -> bool:
-            return False
-
-        waiting = asyncio.ensure_future(scene.until("the sun rises", never, within_s=5.0))
-        await clock.pass_time(6.0)
-        with pytest.raises(StepFailed, match="did not happen within 5 s: the sun rises"):
-            await waiting
-
-    run(main())
+    fences, refused = simulate(main)
+    assert (sorted(fences), refused, max(counts)) == (names, 0, CONCURRENT)
 
 
 # -- the report --------------------------------------------------------------------------------------------
@@ -117,7 +94,7 @@ def test_a_run_holds_when_every_check_held_and_every_step_was_reached() -> None:
 
 
 def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
-    Silent().finish(report(True, False))
+    Json().finish(report(True, False))
     told = json.loads(capsys.readouterr().out)
     assert told["held"] is False and told["steps"][0]["checks"][1] == {
         "what": "check 1",
@@ -147,33 +124,3 @@ def test_the_table_fits_80_columns_and_holds_every_check() -> None:
     lines = shown.getvalue().splitlines()
     assert max(map(len, lines)) <= 80
     assert sum("✗" in line for line in lines) == 2 and sum("✓" in line for line in lines) == 1
-
-
-def test_the_steps_have_titles_of_their_own() -> None:
-    assert len({step.title for step in STEPS}) == len(STEPS) == 11
-
-
-# -- pipes and ports ---------------------------------------------------------------------------------------
-
-
-def test_a_line_that_death_cut_short_is_no_record() -> None:
-    async def main() -> list[dict[str, Any]]:
-        reader = asyncio.StreamReader()
-        reader.feed_data(encode({"id": 1}) + encode({"id": 2})[:-3])
-        reader.feed_eof()
-        return [record async for record in read_lines(reader)]
-
-    assert run(main()) == [{"id": 1}]
-
-
-def test_ports_are_different_and_free() -> None:
-    async def main() -> None:
-        network = RealNetwork()
-        ports = await free_ports(network, RealEntropy(), 3)
-        assert len(set(ports)) == 3
-        for port in ports:
-            server = await network.create_server(asyncio.Protocol, "127.0.0.1", port)
-            server.close()
-            await server.wait_closed()
-
-    run(main())

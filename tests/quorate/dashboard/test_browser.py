@@ -12,13 +12,11 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, async_playwright, expect
 
-from quorate.core import real_runtime
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import VIEWS
-from quorate.demo.cluster import Child, Cluster
-from quorate.demo.settings import short
+from quorate.demo.workload import Demo
+from quorate.jepsen_like.real.cluster import RealCluster
 from tests.jepsen_like.report.test_browser import BROWSER
-from tests.quorate.node_in_thread import COOKIE
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
 WAIT_MS = 60_000
@@ -33,8 +31,8 @@ expect.set_options(timeout=WAIT_MS)
 
 @dataclass
 class Scene:
-    cluster: Cluster
-    leader: Child
+    cluster: RealCluster
+    leader: str
     command: asyncio.subprocess.Process
     link: str
     page: Page
@@ -60,10 +58,11 @@ async def next_link(command: asyncio.subprocess.Process) -> str:
 
 
 @asynccontextmanager
-async def scene(folder: Path, *options: str) -> AsyncIterator[Scene]:
+async def scene(*options: str) -> AsyncIterator[Scene]:
     """The command knows only the leader."""
-    async with playground(real_runtime(), folder, COOKIE) as cluster, async_playwright() as playwright:
-        leader = cluster.children[(await cluster.serving[0].request("status"))["leader"] or cluster.names[0]]
+    async with playground() as cluster, async_playwright() as playwright:
+        assert await cluster.until(cluster.leader, 60)
+        leader = str(cluster.leader())
         command = await asyncio.create_subprocess_exec(
             *(
                 sys.executable,
@@ -73,14 +72,14 @@ async def scene(folder: Path, *options: str) -> AsyncIterator[Scene]:
                 "quorate",
                 "ui",
                 "--node",
-                leader.node,
+                cluster.context.full(leader),
                 "--port",
                 "0",
                 *options,
             ),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env=os.environ | {"QUORATE_COOKIE": COOKIE},
+            env=os.environ | {"QUORATE_COOKIE": cluster.cookie},
         )
         try:
             link = await next_link(command)
@@ -103,12 +102,13 @@ async def scene(folder: Path, *options: str) -> AsyncIterator[Scene]:
                 await command.communicate()
 
 
-def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error(tmp_path: Path) -> None:
+def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() -> None:
     async def main() -> None:
-        async with scene(tmp_path) as one:
-            page, name = one.page, short(one.leader.node)
-            busy = asyncio.create_task(keep_busy(real_runtime(), one.cluster, print, restart_s=1000))
-            await one.cluster.kill(one.leader)
+        async with scene() as one:
+            page, name = one.page, one.leader
+            other = next(node for node in one.cluster.machines if node != name)
+            busy = asyncio.create_task(keep_busy(one.cluster, print, restart_s=1000))
+            await one.cluster.machines[name].kill()
             await one.says(f"2 of 3 voters; {COUNTERS} singletons, all owned; {name} lost")
             await one.view("now")
             await expect(page.locator(".events")).to_contain_text(f"moved from {name} to")
@@ -120,19 +120,18 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error(tm
             await expect(page.locator("[data-action]")).to_have_count(0)
             await one.picture("singletons")
             await one.view("drain")
-            await page.select_option("select", one.cluster.serving[0].node)
+            await page.select_option("select", one.cluster.context.full(other))
             await expect(page.locator(".verdict")).to_contain_text("Do not drain")
 
-            await one.cluster.start(one.leader.node)
+            await one.cluster.machines[name].start()
             await one.says("3 of 3 voters")
             await one.view("nodes")
             await page.click("#theme")
-            cut_off = one.cluster.others(one.cluster.children[one.leader.node])[0]
-            await cut_off.request("isolate")
-            await one.says(f"{short(cut_off.node)} lost")
-            await expect(page.locator(".grid .mark.critical")).to_have_count(2)
+            await one.cluster.isolate(other)
+            await one.says(f"{other} lost")
+            await expect(page.locator(".grid .mark.critical")).to_have_count(4)  # two links, from both ends
             await one.picture("nodes")
-            await cut_off.request("heal")
+            await one.cluster.heal()
             await one.says(f"3 of 3 voters; {COUNTERS} singletons, all owned")
 
             await page.set_viewport_size({"width": 360, "height": 700})
@@ -144,14 +143,14 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error(tm
     asyncio.run(main())
 
 
-def test_the_page_reconnects_filters_acts_and_refuses_a_used_link(tmp_path: Path) -> None:
+def test_the_page_reconnects_filters_acts_and_refuses_a_used_link() -> None:
     async def main() -> None:
-        async with scene(tmp_path, "--actions") as one:
+        async with scene("--actions") as one:
             page, name = one.page, "<img src=x>/ü"
             one.command.send_signal(signal.SIGSTOP)
             await one.says("The connection to the server is lost")
             one.command.send_signal(signal.SIGCONT)
-            await one.leader.request("start", keys=[name])
+            await one.cluster.context.on(one.leader, Demo.read, [name])
             await one.says(f"{COUNTERS + 1} singletons, all owned")
 
             await one.view("singletons")
@@ -166,7 +165,7 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link(tmp_path: Path
             await page.keyboard.press("Enter")
             await one.says("1 paused")
             await expect(page.locator("dialog")).to_contain_text("done")
-            assert any("asks to pause" in line for child in one.cluster.serving for line in child.stderr)
+            assert any("asks to pause" in machine.log() for machine in one.cluster.machines.values())
 
             await page.reload()  # the session and the place are kept
             await expect(page.locator("aside .badge")).to_have_text("paused")

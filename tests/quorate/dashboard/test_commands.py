@@ -117,7 +117,7 @@ def test_the_demo_of_the_page_leaves_no_process_and_no_file(tmp_path: Path) -> N
         ui.send_signal(signal.SIGINT)
         assert (ui.communicate(timeout=60)[1], ui.returncode) == ("", INTERRUPTED)
     pids = re.findall(r"kill -9 (\d+)", printed)
-    assert len(pids) == 3 and list(tmp_path.iterdir()) == []
+    assert len(pids) == 3 and list(tmp_path.glob("*/*")) == []
     for pid in pids:
         with pytest.raises(ProcessLookupError):
             os.kill(int(pid), 0)
