@@ -1,13 +1,32 @@
-"""Three nodes over one store in memory, with links in memory between them, on one clock that the test advances."""
+"""Three nodes over one store in memory, with links in memory between them, on one clock that the test advances.
+
+Tests stage faults at two seams: `Messages` between the nodes, and `next_write` to the store. Only the last section of this module
+knows private parts of singletons.
+"""
 
 import asyncio
+import gc
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, ClassVar, Self, TypeVar
+from dataclasses import dataclass
+from functools import partial
+from inspect import isawaitable
+from math import inf
+from typing import Any, ClassVar, Literal, Self, TypeVar
 
 import pytest
 
-from quorate.consensus import MemoryBackend, MemoryStore, Timing
+from quorate.consensus import (
+    MemoryBackend,
+    MemoryStore,
+    NoQuorum,
+    Op,
+    OutcomeUnknown,
+    Put,
+    Store,
+    Timing,
+    TxnResult,
+)
 from quorate.core import (
     Address,
     Busy,
@@ -18,17 +37,21 @@ from quorate.core import (
     LinkConfig,
     LinkError,
     Peer,
+    Pid,
     ProcessNode,
     Ref,
     Runtime,
     WhenFull,
+    pack,
     reentrant,
 )
 from quorate.core.lanes.signal_lane import AwaitedLane
 from quorate.registry import Parked, Singleton, Singletons
 from quorate.registry.records.keys import encode_name
 from quorate.registry.records.singleton_records import decode_owner
-from quorate.registry.singletons.context import HostConfig
+from quorate.registry.routing.messages import SingletonMessage
+from quorate.registry.routing.transport import SingletonTransport
+from quorate.registry.singletons.service import HostConfig
 from tests.core.nodes import with_attachments
 from tests.support import ManualClock, SeededEntropy, turns
 
@@ -250,35 +273,22 @@ class Cluster:
             await store.close()
 
 
-class Timeless(Singletons):
-    """`move` need not wait for the clock if its target has only just exported a class."""
-
-    others: Mapping[str, Singletons]
-
-    async def move(self, name: object, node: str | None, *, timeout_s: float | None = None) -> None:
-        target = self.others.get(node[0]) if node else None
-        known = self._directory.members.get(node or "")
-        if target is not None and known is not None and known.exports != target._host.kinds():
-            target._record.write()
-            await turns()
-        await super().move(name, node, timeout_s=timeout_s)
-
-
 class Singles(Cluster):
     """A cluster with singletons on each node. `here` and `there` of the tests are letters."""
 
     def __init__(
         self,
         names: str = "abc",
-        *,
+        *kinds: type,
         disks: Mapping[str, Disk] | None = None,
         config: HostConfig | None = None,
         apart: bool = False,
     ) -> None:
-        """`apart`: each node has its own exports."""
+        """All nodes export `Ledger` and `kinds`. `apart`: each node has its own exports."""
         super().__init__(names)
+        self.kinds = Ledger, *kinds
         self.apart = apart
-        self.singletons: dict[str, Timeless] = {}
+        self.singletons: dict[str, Singletons] = {}
         self.disks = disks or {}
         self.config = config
 
@@ -286,11 +296,11 @@ class Singles(Cluster):
         if self.apart:
             self.exports = Exports()
         node = await super().open(letter)
-        self.singletons[letter] = Timeless(
+        self.singletons[letter] = Singletons(
             node, self.stores[letter], disk=self.disks.get(letter), config=self.config
         )
-        self.singletons[letter].others = self.singletons
-        node.exports.export(Ledger)
+        for kind in self.kinds:
+            node.exports.export(kind)
         await self.singletons[letter].start()
         return node
 
@@ -343,6 +353,14 @@ class Singles(Cluster):
         await self.until(runs)
         await turns(40)
 
+    def host(self, letter: str) -> Pid:
+        """The process to which other nodes send their messages about singletons."""
+        return next(member.host for member in self[letter].members() if member.node == self.full(letter))
+
+    def receive(self, letter: str, key: object, item: object) -> None:
+        """Let a node receive a message about a singleton that no node has sent."""
+        self.nodes[letter].send(self.host(letter), SingletonMessage(encode_name(key), item))
+
     def owner_or_none(self, key: object) -> str | None:
         return self.owner(key) if self.fence(key) else None
 
@@ -372,8 +390,18 @@ class Ledger(Singleton[int]):
         await self.checkpoint(self.n)
         return self.n
 
+    async def try_to_save(self) -> str:
+        try:
+            await self.checkpoint(self.n)
+        except OutcomeUnknown:
+            return "unknown"
+        return "saved"
+
     def crash(self) -> None:
         raise ValueError("as asked")
+
+    def own_pid(self) -> Pid:
+        return self.pid
 
     def own_ref(self) -> Ref[Any]:
         return Ref.of(self)
@@ -497,3 +525,168 @@ def limit_disk(monkeypatch: pytest.MonkeyPatch, disk: MemoryDisk, size_bytes: in
 
     monkeypatch.setattr(MemoryFile, "append", limited)
     return refused
+
+
+def tables_with(*keys: object) -> int:
+    """How often the dictionaries and sets in memory have the encoded name of one of these singletons."""
+    names = [encode_name(key) for key in keys]
+    gc.collect()
+    return sum(name in one for one in gc.get_objects() if isinstance(one, dict | set) for name in names)
+
+
+# -- the seam between nodes ----------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Sent:
+    """A message about the singleton with the encoded `name`. `deliver()` lets it go on its way."""
+
+    to: Pid
+    name: bytes
+    item: Any
+    deliver: Callable[[], None]
+
+
+class Messages:
+    """The messages about singletons that any node sends from now on, in `Singles` and in a `Simulation`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._sent: list[Sent] = []
+        self._holds: dict[type, tuple[list[Sent], float]] = {}
+        send = SingletonTransport.send
+
+        def intercepted(transport: SingletonTransport, to: Pid, name: bytes, item: object) -> None:
+            sent = Sent(to, name, item, partial(transport.submit, send, transport, to, name, item))
+            self._sent.append(sent)
+            held, times = self._holds.get(type(item), ([], 0))
+            if len(held) < times:
+                held.append(sent)
+            else:
+                send(transport, to, name, item)
+
+        monkeypatch.setattr(SingletonTransport, "send", intercepted)
+
+    def sent(self, kind: type) -> list[Sent]:
+        """The messages of this type so far, including those that were held."""
+        return [sent for sent in self._sent if type(sent.item) is kind]
+
+    def hold(self, kind: type, times: float = inf) -> list[Sent]:
+        """Hold the next messages of this type in the list that is returned. They are lost, unless the test delivers them."""
+        held: list[Sent] = []
+        self._holds[kind] = held, times
+        return held
+
+    def let_pass(self, kind: type) -> None:
+        """Hold no further messages of this type."""
+        self._holds.pop(kind, None)
+
+
+# -- the seam at the store -----------------------------------------------------------------------------------
+
+Fate = Literal["succeeds", "hangs", "fails", "is lost", "is unconfirmed"]
+
+
+class Write:
+    """The transactions that `next_write` has caught. `count` is their number so far."""
+
+    def __init__(self, store: Store, times: float) -> None:
+        self.count = 0
+        self.times = times
+        self.go = asyncio.Event()
+        self.request: tuple[Any, ...] = ()
+        self._store = store
+
+    def end(self) -> None:
+        """Catch no further ones, and let those that hang go on."""
+        self.times = 0
+        self.go.set()
+
+    async def arrive(self) -> TxnResult:
+        """Let the store carry out the last one that was lost."""
+        assert self.request, "there was no such write"
+        return await type(self._store).txn(self._store, *self.request)
+
+
+def next_write(
+    store: Store,
+    prefix: bytes,
+    fate: Fate,
+    *,
+    op: type[Op] = Put,
+    only: Callable[[Any], bool] = lambda op: True,
+    times: float = 1,
+    before: Callable[[], object] = lambda: None,
+    after: Callable[[], object] = lambda: None,
+) -> Write:
+    """Decide the fate of a node's next transaction with an `op` on a key that begins with `prefix`.
+
+    - "hangs": it is carried out after `Write.end`.
+    - "fails": it raises `NoQuorum`.
+    - "is lost": it raises `OutcomeUnknown`, and is carried out only by `Write.arrive`.
+    - "is unconfirmed": it is carried out, and raises `OutcomeUnknown`.
+
+    `only` selects among the operations. `before` runs first; `after` runs when the store has carried the transaction out, before its
+    sender knows. Both may be `async`.
+    """
+    write, txn = Write(store, times), store.txn
+
+    async def run(hook: Callable[[], object]) -> None:
+        if isawaitable(result := hook()):
+            await result
+
+    async def intercepted(if_: Any, then: Any, else_: Any = (), **limits: Any) -> TxnResult:
+        matches = (isinstance(one, op) and one.key.startswith(prefix) and only(one) for one in then)
+        if write.count >= write.times or not any(matches):
+            return await txn(if_, then, else_, **limits)
+        write.count, write.request = write.count + 1, (if_, then, else_)
+        await run(before)
+        if fate == "fails":
+            raise NoQuorum("as asked")
+        if fate == "is lost":
+            raise OutcomeUnknown("the request was lost")
+        if fate == "hangs":
+            await write.go.wait()
+        result = await txn(if_, then, else_, **limits)
+        await run(after)
+        if fate == "is unconfirmed":
+            raise OutcomeUnknown("the reply was lost")
+        return result
+
+    store.txn = intercepted  # type: ignore[method-assign]
+    return write
+
+
+def of_state(state: object) -> Callable[[Put], bool]:
+    """For `next_write`: the checkpoint of a singleton or an entity has this state."""
+    return lambda put: put.value.endswith(pack(state))
+
+
+def to_node(node: str) -> Callable[[Put], bool]:
+    """For `next_write`: the record of an owner names this node."""
+    return lambda put: node.encode() in put.value
+
+
+# -- private parts -------------------------------------------------------------------------------------------
+
+LIMITS = {
+    "expiry_s": ["singletons.earlier_states.EXPIRY_S"],
+    "offers_under_way": ["singletons.earlier_states.UNDER_WAY"],
+    "refusals": ["singletons.earlier_states.REFUSALS_LIMIT"],
+    "state_bytes": ["singletons.earlier_states.STATE_BYTES", "singletons.handoff.STATE_BYTES"],
+    "unknown_names": ["singletons.host.WAITING_LIMIT"],
+    "unknown_names_at_a_tick": ["singletons.host.WAITING_AT_A_TICK"],
+    "held_for_a_partitioned_singleton": ["entities.singleton_partition.HELD_LIMIT"],
+    "singletons_before_advice": ["singletons.service.MANY"],
+}
+
+
+def shrink(monkeypatch: pytest.MonkeyPatch, **limits: float) -> None:
+    """Set `LIMITS` that would take too long to reach."""
+    for limit, value in limits.items():
+        for constant in LIMITS[limit]:
+            monkeypatch.setattr(f"quorate.registry.{constant}", value)
+
+
+def configure_hosts(monkeypatch: pytest.MonkeyPatch, config: HostConfig) -> None:
+    """Give each `Node` these time limits, for which it has no argument."""
+    monkeypatch.setattr("quorate.registry.singletons.service.HostConfig", lambda: config)

@@ -1,19 +1,16 @@
 """Entities on three nodes: started by their first message, one at a time for each key, and stopped when they are idle."""
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, cast
+from typing import Any, ClassVar
 
 import pytest
 
-from quorate.consensus import NoQuorum
 from quorate.core import CalleeExited, CallTimeout, Ref, RemoteError, sleep
 from quorate.registry import DoesNotStart, NotASingleton
-from quorate.registry.entities.activation import Activation
-from quorate.registry.entities.checkpoints import Checkpoints, Saved
-from quorate.registry.entities.partition import LOOK_S, Partition
-from quorate.registry.records.keys import encode_name
-from tests.registry.support import Ledger, Singles
+from quorate.registry.records.keys import (
+    ENTITIES,
+)
+from tests.registry.support import Ledger, Singles, next_write, of_state
 from tests.support import run
 
 
@@ -93,7 +90,7 @@ def test_an_idle_entity_is_stopped_and_continues_from_its_state() -> None:
         async with Singles("a") as singles:
             assert await call(singles, "alice", by=5) == 5
             before = len(singles.nodes["a"].kernel.cells)
-            await singles.clock.pass_time((Ledger.idle_after_s or 0) + 2 * LOOK_S)
+            await singles.clock.pass_time((Ledger.idle_after_s or 0) + 20)
             assert len(singles.nodes["a"].kernel.cells) == before - 1
             assert await call(singles, "alice", by=5) == 10
             assert [what for _, _, what in Ledger.log if what[0] != "add"] == [
@@ -224,7 +221,8 @@ class Basket(Ledger):
     idle_after_s = 5.0
 
     async def hand_over(self) -> int:  # type: ignore[override]
-        await sleep(self._quorate_cell.kernel.clock, 1.0)
+        self.log.append((self.name, self.fence, "stopping"))
+        await sleep(self.node.runtime.clock, 1.0)
         return super().hand_over()
 
     async def tell_itself(self) -> None:
@@ -244,8 +242,7 @@ def neighbours(singles: Singles, count: int) -> tuple[object, list[int]]:
 
 def test_an_entity_that_gets_a_message_while_it_is_stopped_runs_once_after_its_partition_has_moved() -> None:
     async def main() -> None:
-        async with Singles("ab") as singles:
-            singles.nodes["a"].exports.export(Basket)
+        async with Singles("ab", Basket) as singles:
             part, (one, other) = neighbours(singles, 2)
             a, b = (singles["a"].entity(Basket, key).within(60.0) for key in (one, other))
             await singles.soon(a.call(Basket.add, 1))
@@ -264,14 +261,12 @@ def test_an_entity_that_gets_a_message_while_it_is_stopped_runs_once_after_its_p
 
 def test_entities_of_a_partition_can_call_each_other_while_it_moves() -> None:
     async def main() -> None:
-        async with Singles("ab") as singles:
-            singles.nodes["a"].exports.export(Caller)
+        async with Singles("ab", Caller) as singles:
             first = next(key for key in range(10_000) if key and same_partition(singles, 0, key))
-            calling = asyncio.ensure_future(
-                singles["a"].entity(Caller, 0).within(60.0).call(Caller.relay, first)
-            )
+            calling = asyncio.ensure_future(singles["a"].entity(Caller, 0).within(60.0).call(Caller.relay))
             await singles.clock.pass_time(1.0)
             part = singles["a"].partition_of(Caller, 0)
+            Caller.neighbour = singles[singles.owner(part)].entity(Caller, first).within(60.0)
             await singles["a"].move(part, singles.full("b" if singles.owner(part) == "a" else "a"))
             assert await singles.soon(calling) == 1
 
@@ -279,15 +274,11 @@ def test_entities_of_a_partition_can_call_each_other_while_it_moves() -> None:
 
 
 class Caller(Ledger):
-    async def relay(self, key: int) -> int:
-        await sleep(self._quorate_cell.kernel.clock, 3.0)
-        found: Ref[Ledger] = await self.neighbour(key)
-        return await found.call(Ledger.add, 1)
+    neighbour: ClassVar[Ref["Caller"]]
 
-    async def neighbour(self, key: int) -> Ref[Ledger]:
-        own: Any = Ref.of(self)
-        kind: Any = type(own)
-        return cast("Ref[Ledger]", kind(own._proxy, own._timeout_s, encode_name(key)))
+    async def relay(self) -> int:
+        await sleep(self.node.runtime.clock, 3.0)
+        return await self.neighbour.call(Ledger.add, 1)
 
 
 def same_partition(singles: Singles, one: int, other: int) -> bool:
@@ -331,23 +322,9 @@ class Forgetful(Ledger):
         return None
 
 
-def test_states_that_were_left_are_offered_until_the_store_takes_them_and_the_other_entities_go_on(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_states_that_were_left_are_offered_until_the_store_takes_them_and_the_other_entities_go_on() -> None:
     async def main() -> None:
-        save, failures = Checkpoints.save, 2
-
-        async def unsure(
-            self: Checkpoints, key: bytes, saved: Saved, state: bytes | None, *only_if: Callable[[], bool]
-        ) -> None:
-            nonlocal failures
-            failures -= 1
-            if failures >= 0:
-                raise NoQuorum("as asked")
-            await save(self, key, saved, state, *only_if)
-
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Basket)
+        async with Singles("abc", Basket) as singles:
             part, (left, other) = neighbours(singles, 2)
             await singles.soon(singles["a"].entity(Basket, left).within(60.0).call(Basket.add, 5))
             owner = singles.owner(part)
@@ -356,9 +333,12 @@ def test_states_that_were_left_are_offered_until_the_store_takes_them_and_the_ot
             await singles.clock.pass_time(10.0)
             neighbour = singles[there].entity(Basket, other).within(60.0)
             assert await singles.soon(neighbour.call(Basket.add, 7)) == 7
-            monkeypatch.setattr(Checkpoints, "save", unsure)
+            refused = next_write(
+                singles.stores[singles.owner(part)], ENTITIES, "fails", only=of_state(5), times=2
+            )
             singles.heal(owner)
             await singles.until(lambda: not singles[owner].parked(), 100.0)
+            assert refused.count == 2
             for key, expected in ((left, 6), (other, 8)):
                 assert await singles.soon(singles[there].entity(Basket, key).call(Basket.add, 1)) == expected
 
@@ -367,14 +347,14 @@ def test_states_that_were_left_are_offered_until_the_store_takes_them_and_the_ot
 
 def test_a_session_that_ends_while_an_idle_entity_is_saved_costs_its_neighbours_nothing() -> None:
     async def main() -> None:
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Basket)
+        async with Singles("abc", Basket) as singles:
             part, keys = neighbours(singles, 2)
             idle, busy = (singles["a"].entity(Basket, key).within(60.0) for key in keys)
             assert await singles.soon(idle.call(Basket.add, 5)) == 5
             await singles.clock.pass_time(3.0)
             assert await singles.soon(busy.call(Basket.add, 7)) == 7
-            await singles.until(lambda: any(one.stopping for one in activations(singles, part)))
+            Ledger.log.clear()
+            await singles.until(lambda: any(what == "stopping" for _, _, what in Ledger.log))
             owner = singles.owner(part)
             singles.cut_off(owner)
             await singles.clock.pass_time(30.0)
@@ -385,10 +365,3 @@ def test_a_session_that_ends_while_an_idle_entity_is_saved_costs_its_neighbours_
                 assert await singles.soon(singles[there].entity(Basket, key).call(Basket.add, 1)) == expected
 
     run(main())
-
-
-def activations(singles: Singles, part: object) -> list[Activation]:
-    """The entities of a partition that are in memory."""
-    runner = singles[singles.owner(part)]._host.runners[encode_name(part)]
-    server = runner.instance.server if runner.instance is not None else None
-    return list(server._active.values()) if isinstance(server, Partition) else []

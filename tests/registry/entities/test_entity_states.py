@@ -6,16 +6,25 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate.consensus import NoQuorum, OutcomeUnknown, Put
-from quorate.core import Ref, sleep
+from quorate.consensus import Delete, Put
+from quorate.core import Ref, pack, sleep
 from quorate.registry import DoesNotStart, Name
-from quorate.registry.entities.checkpoints import FENCE_BYTES
-from quorate.registry.entities.partition import Partition
-from quorate.registry.records.keys import ENTITIES, PartitionName, encode_name
-from quorate.registry.singletons.runner_base import RunnerBase
-from tests.registry.support import Ledger, Singles
+from quorate.registry.records.keys import (
+    ENTITIES,
+    PartitionName,
+    encode_name,
+    entity_key,
+)
+from tests.registry.support import (
+    Ledger,
+    Singles,
+    Write,
+    next_write,
+    of_state,
+)
 from tests.support import run, turns
 
+FENCE_BYTES = 8  # with which the record of an entity begins
 LARGE = b"x" * 1_200_000
 
 
@@ -26,7 +35,6 @@ class Cart(Ledger):
     fails = False
     refuses = 0
     takes_s = 0.0
-    clock: Any = None
     neighbour: ClassVar[Ref["Cart"]]
 
     def take_over(self, state: int | None) -> None:
@@ -40,24 +48,17 @@ class Cart(Ledger):
         await self.checkpoint(self.n)
         return self.n
 
-    async def try_to_save(self) -> str:
-        try:
-            await self.checkpoint(self.n)
-        except OutcomeUnknown:
-            return "unknown"
-        return "saved"
-
     async def clear(self) -> None:
         self.n = 0
         await self.checkpoint(None)  # type: ignore[arg-type]  # None deletes the state
 
     async def relay(self) -> int:
         """Call a neighbour after the time limit of a move."""
-        await sleep(self.clock, 33.0)
+        await sleep(self.node.runtime.clock, 33.0)
         return await self.neighbour.call(Cart.add_saved, 1000)
 
     async def rest(self) -> None:
-        await sleep(self.clock, 100.0)
+        await sleep(self.node.runtime.clock, 100.0)
 
     def hand_over(self) -> Any:
         if self.n < 0:
@@ -68,7 +69,7 @@ class Cart(Ledger):
         if self.fails:
             type(self).fails = False
             raise ConnectionError("the database is away")
-        await sleep(self.clock, self.takes_s)
+        await sleep(self.node.runtime.clock, self.takes_s)
         return self.n
 
 
@@ -80,8 +81,6 @@ def _reset() -> Iterator[None]:
 
 def carts(singles: Singles, count: int) -> tuple[PartitionName, list[int]]:
     """Keys of entities in one partition."""
-    singles.nodes["a"].exports.export(Cart)
-    Cart.clock = singles.clock
     found: dict[PartitionName, list[int]] = {}
     key = 0
     while True:
@@ -115,28 +114,18 @@ async def come_back(singles: Singles, letter: str) -> None:
     await singles.clock.pass_time(20.0)
 
 
-def slow_put(singles: Singles, letter: str, value: bytes) -> list[int]:
-    """Delay the first transaction that writes this state by half a second. Returns a list that is empty until then."""
-    store, delayed = singles.stores[letter], list[int]()
-    txn = store.txn
-
-    async def late(if_: Any, then: Any, *args: Any, **kwargs: Any) -> Any:
-        then = list(then)
-        if not delayed and any(
-            isinstance(op, Put) and op.key[:3] == ENTITIES and op.value[FENCE_BYTES:] == value for op in then
-        ):
-            delayed.append(1)
-            await sleep(singles.clock, 0.5)
-        return await txn(if_, then, *args, **kwargs)
-
-    store.txn = late  # type: ignore[method-assign]
-    return delayed
+def slow_put(singles: Singles, letter: str, state: int) -> Write:
+    """Delay the first transaction that writes this state by half a second."""
+    store = singles.stores[letter]
+    return next_write(
+        store, ENTITIES, "succeeds", only=of_state(state), before=lambda: sleep(singles.clock, 0.5)
+    )
 
 
 @pytest.mark.parametrize("used", [False, True])
 def test_a_state_that_is_too_large_costs_its_neighbours_nothing(used: bool) -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (large, small) = carts(singles, 2)
             await singles.soon(cart(singles, "a", large).call(Cart.add, -1))
             assert await singles.soon(cart(singles, "a", small).call(Cart.add_saved, 7)) == 7
@@ -154,7 +143,7 @@ def test_states_that_were_left_are_saved_together() -> None:
     """Otherwise, a partition with thousands of entities would not reply for minutes."""
 
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, keys = carts(singles, 30)
             for key in keys:
                 await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
@@ -168,16 +157,16 @@ def test_states_that_were_left_are_saved_together() -> None:
 
 def test_a_call_that_comes_while_a_left_state_is_saved_continues_from_it() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key, neighbour) = carts(singles, 2)
             await singles.soon(cart(singles, "a", key).call(Cart.add_saved, 100))
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = await cut_off(singles, part)
             await singles.soon(cart(singles, other(owner), neighbour).call(Cart.add, 1))
             now = singles.owner(part)
-            delayed = slow_put(singles, now, b"\x69")
+            delayed = slow_put(singles, now, 105)
             singles.heal(owner)
-            await singles.until(lambda: bool(delayed), 60.0, 0.01)
+            await singles.until(lambda: delayed.count == 1, 60.0, 0.01)
             assert await singles.soon(cart(singles, now, key).call(Cart.add_saved, 1)) == 106
             singles.kill(now)
             await singles.clock.pass_time(10.0)
@@ -188,18 +177,14 @@ def test_a_call_that_comes_while_a_left_state_is_saved_continues_from_it() -> No
 
 def test_the_state_of_a_process_that_was_killed_while_it_was_saved_replaces_no_later_one() -> None:
     async def main() -> None:
-        async with Singles("a") as singles:
-            part, (key,) = carts(singles, 1)
+        async with Singles("a", Cart) as singles:
+            _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add_saved, 100))
             await singles.soon(ref.call(Cart.add, 5))
-            delayed = slow_put(singles, "a", b"\x69")
-            await singles.until(lambda: bool(delayed), 60.0, 0.01)
-            instance = singles["a"]._host.runners[encode_name(part)].instance
-            assert instance is not None and isinstance(instance.server, Partition)
-            (entity,) = instance.server._active.values()
-            assert entity.pid is not None
-            singles.nodes["a"].kernel.stop_process(entity.pid, "kill")
+            pid, delayed = await ref.call(Cart.own_pid), slow_put(singles, "a", 105)
+            await singles.until(lambda: delayed.count == 1, 60.0, 0.01)
+            singles.nodes["a"].kernel.stop_process(pid, "kill")
             saved = await singles.soon(ref.call(Cart.add_saved, 1))
             await singles.clock.pass_time(30.0)
             assert await singles.soon(ref.call(Cart.add, 0)) == saved
@@ -212,7 +197,7 @@ def test_a_deleted_entity_does_not_come_back(used: bool) -> None:
     """Not from what a cut-off owner has left, whether a later owner has saved that or gets it when it has been `used`."""
 
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = await cut_off(singles, part)
@@ -239,15 +224,14 @@ def test_a_deleted_entity_does_not_come_back(used: bool) -> None:
 @pytest.mark.parametrize("turns_before", [0, 2, 6])
 def test_a_session_that_ends_during_a_move_costs_no_state(turns_before: int) -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, keys = carts(singles, 4)
             for key in keys:
                 await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = singles.owner(part)
             there = other(owner)
-            runner = singles[owner]._host.runners[encode_name(part)]
             await singles[owner].move(part, singles.full(there))
-            while runner.machine.phase.value != "leaving":
+            while singles[owner].status_of(part).phase != "leaving":
                 await turns(1)
             await turns(turns_before)
             singles.cut_off(owner)
@@ -262,7 +246,7 @@ def test_a_session_that_ends_during_a_move_costs_no_state(turns_before: int) -> 
 
 def test_an_entity_has_as_much_time_to_hand_over_as_a_singleton() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = singles.owner(part)
@@ -281,7 +265,7 @@ def test_an_entity_has_as_much_time_to_hand_over_as_a_singleton() -> None:
 
 def test_an_idle_entity_whose_hand_over_fails_goes_on() -> None:
     async def main() -> None:
-        async with Singles("a") as singles:
+        async with Singles("a", Cart) as singles:
             _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add, 5))
@@ -298,7 +282,7 @@ def test_an_idle_entity_whose_hand_over_fails_goes_on() -> None:
 
 def test_a_checkpoint_of_unknown_outcome_stands_if_the_store_has_it() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             await singles.soon(cart(singles, "a", key).call(Cart.add, 1))
             owner = singles.owner(part)
@@ -313,29 +297,14 @@ def test_a_checkpoint_of_unknown_outcome_stands_if_the_store_has_it() -> None:
     run(main())
 
 
-def refuse(singles: Singles, letter: str, error: Exception) -> None:
-    """Let the next transaction that writes the state of an entity fail without an effect."""
-    store = singles.stores[letter]
-    txn = store.txn
-
-    async def refused(if_: Any, then: Any, *args: Any, **kwargs: Any) -> Any:
-        then = list(then)
-        if any(isinstance(op, Put) and op.key[:3] == ENTITIES for op in then):
-            store.txn = txn  # type: ignore[method-assign]
-            raise error
-        return await txn(if_, then, *args, **kwargs)
-
-    store.txn = refused  # type: ignore[method-assign]
-
-
 def test_a_state_that_another_owner_has_saved_is_kept_even_if_it_looks_like_a_doubtful_one() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             await singles.soon(cart(singles, "a", key).call(Cart.add_saved, 1))
             owner = singles.owner(part)
             await singles.soon(cart(singles, "a", key).call(Cart.add, 1))
-            refuse(singles, owner, OutcomeUnknown("lost on its way"))
+            next_write(singles.stores[owner], ENTITIES, "is lost")
             assert await singles.soon(cart(singles, "a", key).call(Cart.try_to_save)) == "unknown"
             await singles.soon(cart(singles, "a", key).call(Cart.add, 10))
             singles.cut_off(owner)
@@ -351,14 +320,14 @@ def test_a_state_that_another_owner_has_saved_is_kept_even_if_it_looks_like_a_do
 @pytest.mark.parametrize("deleted_by", ["the last owner", "the next owner"])
 def test_a_state_that_was_left_does_not_depend_on_neighbours_that_are_deleted(deleted_by: str) -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key, neighbour) = carts(singles, 2)
             await singles.soon(cart(singles, "a", neighbour).call(Cart.add_saved, 1))
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = singles.owner(part)
             there = other(owner)
             if deleted_by == "the last owner":
-                refuse(singles, owner, NoQuorum("for a moment"))
+                next_write(singles.stores[owner], ENTITIES, "fails")
                 await singles.soon(cart(singles, "a", neighbour).call(Cart.add, -1))  # it hands over None
                 await singles[owner].move(part, singles.full(there))
                 await singles.until(lambda: singles.owner(part) == there)
@@ -375,7 +344,7 @@ def test_a_state_that_was_left_does_not_depend_on_neighbours_that_are_deleted(de
 
 def test_an_idle_entity_whose_hand_over_hangs_starts_again_from_its_checkpoint() -> None:
     async def main() -> None:
-        async with Singles("a") as singles:
+        async with Singles("a", Cart) as singles:
             _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add_saved, 5))
@@ -391,7 +360,7 @@ def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -
     """Neither in a drain, nor when a move is called off and tried again."""
 
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, keys = carts(singles, 5)
             Cart.idle_after_s = None
             for key in keys:
@@ -421,7 +390,7 @@ def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -
 
 def test_an_entity_that_is_called_while_its_partition_moves_continues_from_its_latest_state() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key, caller) = carts(singles, 2)
             Cart.idle_after_s = None
             Cart.neighbour = cart(singles, "a", key)
@@ -433,7 +402,7 @@ def test_an_entity_that_is_called_while_its_partition_moves_continues_from_its_l
             await turns(60)
             await singles[owner].move(part, singles.full(there))
             await turns(60)
-            refuse(singles, owner, NoQuorum("for a moment"))
+            next_write(singles.stores[owner], ENTITIES, "fails")
             assert await singles.soon(calling) == 1105
             await singles.until(lambda: singles.owner_or_none(part) == there, 60.0)
             assert await singles.soon(cart(singles, there, key).call(Cart.add, 0)) == 1105
@@ -446,7 +415,7 @@ def test_a_deleted_entity_does_not_come_back_after_a_further_move(takes_s: float
     """Neither if the first owner, which was cut off, still hands over when it is back."""
 
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             Cart.idle_after_s = None
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
@@ -470,7 +439,7 @@ def test_a_deleted_entity_does_not_come_back_after_a_further_move(takes_s: float
 
 def test_the_records_of_deleted_entities_are_removed_when_no_older_state_can_come_back() -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = await cut_off(singles, part)
@@ -489,13 +458,13 @@ def test_the_records_of_deleted_entities_are_removed_when_no_older_state_can_com
 
 def test_an_idle_entity_that_cannot_be_saved_or_take_over_again_keeps_its_state() -> None:
     async def main() -> None:
-        async with Singles("a") as singles:
+        async with Singles("a", Cart) as singles:
             _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add_saved, 100))
             await singles.soon(ref.call(Cart.add, 5))
             Cart.refuses = 1
-            refuse(singles, "a", NoQuorum("for a moment"))
+            next_write(singles.stores["a"], ENTITIES, "fails")
             await singles.until(lambda: not Cart.refuses)
             assert await singles.soon(ref.call(Cart.add, 0)) == 105
 
@@ -505,7 +474,7 @@ def test_an_idle_entity_that_cannot_be_saved_or_take_over_again_keeps_its_state(
 @pytest.mark.parametrize("base", [0, 1])
 def test_an_entity_that_ends_with_the_state_that_it_had_was_used_all_the_same(base: int) -> None:
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
             if base:
                 await singles.soon(cart(singles, "a", key).call(Cart.add_saved, base))
@@ -523,31 +492,77 @@ def test_an_entity_that_ends_with_the_state_that_it_had_was_used_all_the_same(ba
 
 @pytest.mark.parametrize("unsaved", [0, 5])
 def test_a_dropped_state_is_logged_only_if_the_store_never_had_it(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, unsaved: int
+    caplog: pytest.LogCaptureFixture, unsaved: int
 ) -> None:
-    monkeypatch.setattr(RunnerBase, "may_lack", lambda _: True)
     Cart.idle_after_s = None
 
     async def main() -> None:
-        async with Singles() as singles:
+        async with Singles("abcd", Cart) as singles:
             part, (key,) = carts(singles, 1)
-            await singles.soon(cart(singles, "a", key).call(Cart.add, unsaved))
+            await singles.soon(cart(singles, "a", key).call(Cart.add, 0))
+            await cut_off(
+                singles, part
+            )  # it stays away, so the next owner leaves even a state that the store has
+            await singles.soon(cart(singles, singles.owner(part), key).call(Cart.add, unsaved))
             owner = await cut_off(singles, part)
-            await singles.soon(cart(singles, other(owner), key).call(Cart.add_saved, 2))
+            await singles.soon(cart(singles, singles.owner(part), key).call(Cart.add_saved, 2))
+            assert singles[owner].parked() == 1
             await come_back(singles, owner)
+            assert singles[owner].parked() == 0
 
     run(main())
     assert ("the state that was left is dropped" in caplog.text) == bool(unsaved)
 
 
+@pytest.mark.parametrize("writer", ["the entity", "a late write"])
+@pytest.mark.parametrize("meanwhile", ["an empty record is removed", "a left state is saved"])
+def test_a_later_state_is_neither_cleared_nor_replaced_by_one_that_was_left(
+    writer: str, meanwhile: str
+) -> None:
+    async def main() -> None:
+        async with Singles("abc", Cart) as singles:
+            part, (key, neighbour) = carts(singles, 2)
+            record = entity_key(encode_name(part), encode_name(key))
+            await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
+            first = await cut_off(singles, part)
+            now = singles.owner(part)
+            await singles.soon(cart(singles, now, neighbour).call(Cart.add, 0))
+            if meanwhile == "a left state is saved":
+                slow = next_write(singles.stores[now], ENTITIES, "hangs", only=of_state(5))
+                singles.heal(first)
+            else:
+                await singles.soon(cart(singles, now, key).call(Cart.clear))
+                await come_back(singles, first)
+                now = other(singles.owner(part))
+                slow = next_write(singles.stores[now], record, "hangs", op=Delete)
+                await singles[now].move(part, singles.full(now))
+            await singles.until(lambda: slow.count == 1)
+            ref = cart(singles, now, key)
+            if writer == "the entity":
+                saving = asyncio.ensure_future(ref.call(Cart.add_saved, 100))
+                await turns(60)
+                slow.end()
+                later = await singles.soon(saving)
+            else:
+                later = 100
+                value = singles.fence(part).to_bytes(FENCE_BYTES, "big") + pack(later)
+                await singles.stores[now].txn([], [Put(record, value)])
+                slow.end()
+            await singles.clock.pass_time(1.0)
+            item = await singles.stores[now].get(record)
+            assert item is not None and item.value[FENCE_BYTES:] == pack(later)
+
+    run(main())
+
+
 def test_a_state_that_could_not_be_saved_outlives_a_failed_start() -> None:
     async def main() -> None:
-        async with Singles("a") as singles:
+        async with Singles("a", Cart) as singles:
             _, (key,) = carts(singles, 1)
             ref = cart(singles, "a", key)
             await singles.soon(ref.call(Cart.add, 5))
             Cart.refuses = 2
-            refuse(singles, "a", NoQuorum("for a moment"))
+            next_write(singles.stores["a"], ENTITIES, "fails")
             await singles.until(lambda: Cart.refuses == 1)
             with pytest.raises(DoesNotStart):
                 await singles.soon(ref.call(Cart.add, 0))

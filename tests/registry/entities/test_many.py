@@ -4,7 +4,6 @@ import asyncio
 import gc
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import Any, ClassVar, TypeVar
 
 import pytest
@@ -15,7 +14,9 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
 from quorate.registry.placement import departures
 from quorate.registry.records import keys
-from quorate.registry.singletons import member_record, service
+from tests.registry.support import (
+    configure_hosts,
+)
 
 T = TypeVar("T")
 
@@ -55,7 +56,7 @@ class Brief(Tally):
 
 @pytest.mark.slow
 def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "HostConfig", partial(HostConfig, park_s=5 / FACTOR))
+    configure_hosts(monkeypatch, HostConfig(park_s=5 / FACTOR))
     monkeypatch.setattr(keys, "PARTITIONS", keys.PARTITIONS // FACTOR)
 
     async def main() -> None:
@@ -219,7 +220,7 @@ def test_a_turn_comes_after_the_entities_that_already_wait_to_be_stopped() -> No
 def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(service, "HostConfig", partial(HostConfig, park_s=40))
+    configure_hosts(monkeypatch, HostConfig(park_s=40))
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, exports=[Unhurried]) as sim:
@@ -229,7 +230,7 @@ def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
             key, owner = next((key, place) for key, place in enumerate(places) if place != node.name)
             monkeypatch.setattr(Unhurried, "takes_s", 30.0)
             sim.pause(sim.short(owner), 6)
-            await sim.run_for(8 + member_record.CLEAR_UP_S)
+            await sim.run_for(23)  # after 15 s, the node is a member again although it still parks
             monkeypatch.setattr(Unhurried, "takes_s", 0.0)
             await node.singletons.move(node.singletons.partition_of(Unhurried, key), owner)
             ref = node.entity(Unhurried, key).within(1)

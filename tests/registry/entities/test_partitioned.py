@@ -21,10 +21,15 @@ from quorate import (
 )
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import names_page
-from quorate.registry.entities import singleton_partition
-from quorate.registry.records.keys import ENTITIES, FAILURES, JOBS, WANTS, encode_name
-from quorate.registry.singletons import service
+from quorate.registry.records.keys import (
+    ENTITIES,
+    FAILURES,
+    JOBS,
+    WANTS,
+    encode_name,
+)
 from tests.registry.states.support import Database, cluster
+from tests.registry.support import shrink
 
 NEIGHBOURS = ("ledger/106", "ledger/145", "ledger/254")  # in one partition
 X, Y, Z = NEIGHBOURS
@@ -254,7 +259,7 @@ def test_a_pause_keeps_the_state_and_the_order_of_messages_and_holds_up_no_neigh
 
 
 def test_what_waits_for_a_paused_one_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(singleton_partition, "HELD_LIMIT", 3)
+    shrink(monkeypatch, held_for_a_partitioned_singleton=3)
 
     async def main() -> None:
         async with cluster(Bot) as sim:
@@ -522,7 +527,7 @@ def test_a_call_waits_until_the_owner_has_heard_of_a_new_singleton() -> None:
 def test_the_log_advises_partitions_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(service, "MANY", 3)
+    shrink(monkeypatch, singletons_before_advice=3)
     monkeypatch.setattr(Bot, "partitioned", False)
 
     async def main() -> None:

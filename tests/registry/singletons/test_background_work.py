@@ -7,11 +7,11 @@ from typing import Any, cast
 
 import pytest
 
-from quorate.core import Dependents, GenServer, Process, ProcessControl, ProcessNode, QuorateError, Ref
+from quorate.core import Dependents, GenServer, Process, ProcessNode, QuorateError, Ref
+from quorate.core.scheduling.cleanup import gated
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.loop import SimLoop
 from quorate.registry import Name, Parked, Singleton
-from quorate.registry.entities.singleton import gated
 
 
 class Poller(Singleton[int]):
@@ -229,18 +229,9 @@ def test_a_suspended_take_over_can_be_closed_when_its_singleton_may_not_go_on() 
         finally:
             ended.append("finally")
 
-    class Control:
-        def __init__(self) -> None:
-            self.answers = [True]
-
-        def gate_open(self) -> bool:
-            return bool(self.answers) and self.answers.pop()
-
-        def replaceable(self) -> bool:
-            return True
-
     async def main() -> None:
-        steps = cast(Generator[Any, Any, Any], gated(waits(), cast(ProcessControl, Control())))
+        answers = iter([True])
+        steps = cast(Generator[Any, Any, Any], gated(waits(), lambda: next(answers, False), lambda: True))
         steps.send(None)
         steps.close()
         assert ended == ["finally"]

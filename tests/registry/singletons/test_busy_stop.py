@@ -6,11 +6,10 @@ from collections import Counter
 import pytest
 
 from quorate import Node
-from quorate.core import start_held
+from quorate.core import Codec, start_held
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.loop import SimLoop
 from quorate.registry import Name
-from quorate.registry.singletons.context import HostContext
 from tests.registry.singletons.test_outages import Plain
 
 COUNT = 400
@@ -101,15 +100,17 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
 def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
     kind: type[Costly], costly: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    encode_state = HostContext.encode_state
+    encode = Codec.encode
 
-    def encode_slowly(host: HostContext, state: object, what: str) -> bytes:
-        compute(0.15 if type(state) is int else 0.0)  # not that of a partition
-        return encode_state(host, state, what)
+    def encode_slowly(codec: Codec, value: object, *args: object, **options: object) -> bytes:
+        is_state = type(value) is int and options.get("limited") is False
+        if is_state:
+            compute(0.15)
+        return encode(codec, value, *args, **options)
 
     monkeypatch.setattr(Costly, "cost_s", 0.05 if costly == "hand_over" else 0.0)
     if costly == "encoding":
-        monkeypatch.setattr(HostContext, "encode_state", encode_slowly)
+        monkeypatch.setattr(Codec, "encode", encode_slowly)
 
     async def main() -> None:
         async with Simulation(nodes=3, exports=[kind]) as sim:

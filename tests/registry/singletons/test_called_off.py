@@ -77,8 +77,7 @@ class CallsItself(Ledger):
 
 def test_a_job_that_calls_its_own_singleton_delays_neither_calls_nor_a_move() -> None:
     async def main() -> None:
-        async with Singles("ab") as singles:
-            singles.nodes["a"].exports.export(CallsItself)
+        async with Singles("ab", CallsItself) as singles:
             await singles["a"].get(Name(CallsItself, "x"))
             await singles.until(lambda: singles.owner_or_none("x") is not None)
             here = singles.owner("x")
@@ -111,8 +110,7 @@ class Cancelled(Ledger):
 
 def test_a_hand_over_that_raises_cancelled_error_has_failed_like_any_other() -> None:
     async def main() -> None:
-        async with Singles("ab") as singles:
-            singles.nodes["a"].exports.export(Cancelled)
+        async with Singles("ab", Cancelled) as singles:
             ref = await singles["a"].get(Name(Cancelled, "x"), pin=singles.full("a"))
             await singles.soon(ref.call(Ledger.add, 5))
             await singles["a"].move("x", singles.full("b"))
@@ -157,8 +155,7 @@ class Ticks(Ledger):
 def test_no_task_that_is_started_after_hand_over_runs() -> None:
     async def main() -> None:
         Ticks.acts, Ticks.handed = [], False
-        async with Singles("ab") as singles:
-            singles.nodes["a"].exports.export(Ticks)
+        async with Singles("ab", Ticks) as singles:
             ref = await singles["a"].get(Name(Ticks, "x"), pin=singles.full("a"))
             await singles.soon(ref.call(Ledger.add, 5))
             store, txn = singles.stores["a"], singles.stores["a"].txn
@@ -179,22 +176,19 @@ def test_no_task_that_is_started_after_hand_over_runs() -> None:
 class Slow(Ledger):
     """Its `hand_over` takes a while, and can be called only once."""
 
-    clock: Any
     called = False
 
     async def hand_over(self) -> int:  # type: ignore[override]
         if self.called:
             raise RuntimeError("it has closed everything")
         self.called = True
-        await sleep(self.clock, 3.0)
+        await sleep(self.node.runtime.clock, 3.0)
         return self.n
 
 
 def test_a_session_that_ends_during_hand_over_does_not_have_it_called_again() -> None:
     async def main() -> None:
-        async with Singles() as singles:
-            Slow.clock = singles.clock
-            singles.nodes["a"].exports.export(Slow)
+        async with Singles("abc", Slow) as singles:
             ref = await singles["a"].get(Name(Slow, "x"), pin=singles.full("a"))
             assert await singles.soon(ref.call(Ledger.add, 5)) == 5
             await singles.clock.pass_time(2.0)
@@ -223,8 +217,7 @@ def test_a_call_that_waits_for_news_goes_on_if_the_move_is_called_off() -> None:
                 raise
 
     async def main() -> None:
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Feed)
+        async with Singles("abc", Feed) as singles:
             _, event, waiting = await moving(singles, Feed)
             await singles.clock.pass_time(30.0)
             singles.kill("b")

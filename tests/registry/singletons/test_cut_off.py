@@ -5,17 +5,28 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate.consensus import OutcomeUnknown
-from quorate.core import Backlog, CallError, Pid, Ref
+from quorate.consensus import Delete
+from quorate.core import CallError, Ref
 from quorate.registry import ClaimLost, Name, Singleton
-from quorate.registry.records.keys import encode_name
+from quorate.registry.records.keys import (
+    CHECKPOINTS,
+    OWNERS,
+    encode_name,
+)
 from quorate.registry.records.parking import ParkedState, Parking, encode_parked
+from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
-from quorate.registry.routing.transport import SingletonTransport
-from quorate.registry.singletons.earlier_states import Offers
-from quorate.registry.singletons.owner_store import OwnerStore
-from quorate.registry.singletons.service import Singletons
-from tests.registry.support import TIMING, Ledger, MemoryDisk, MemoryFile, Singles
+from tests.registry.support import (
+    TIMING,
+    Ledger,
+    MemoryDisk,
+    MemoryFile,
+    Messages,
+    Singles,
+    next_write,
+    shrink,
+    to_node,
+)
 from tests.support import run, turns
 
 
@@ -95,7 +106,7 @@ def test_an_owner_that_is_cut_off_stops_before_the_next_one_starts() -> None:
         Ledger.log.clear()
         async with Singles() as singles:
             owner, fence = await owned(singles)
-            pid = next(p for p in singles.nodes[owner].processes() if _is_ledger(singles, owner, p))
+            pid = await (await ledger(singles)).call(Ledger.own_pid)
             gone = asyncio.ensure_future(singles.nodes[owner].down(pid))
             singles.cut_off(owner)
             while singles.fence("x") in (fence, 0):
@@ -123,9 +134,6 @@ def test_a_node_that_has_lost_only_its_session_gives_its_states_to_the_next_owne
 def test_what_was_acknowledged_survives_if_the_owner_is_cut_off_while_it_renews_its_record(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def commit(records: OwnerStore, *rest: object) -> None:
-        raise OutcomeUnknown("the request was lost")
-
     async def main() -> None:
         Ledger.log.clear()
         async with Singles(disks={letter: MemoryDisk() for letter in "abc"}) as singles:
@@ -142,10 +150,9 @@ def test_what_was_acknowledged_survives_if_the_owner_is_cut_off_while_it_renews_
                 return done
 
             monkeypatch.setattr(singles.backend, "commit", apply_and_cut)
-            with monkeypatch.context() as lost:
-                lost.setattr(OwnerStore, "commit", commit)
-                await singles["c"].move("x", singles.full("b"))
-                await singles.until(lambda: not store.connected, 60.0)
+            next_write(store, OWNERS, "is lost", only=to_node(singles.full("b")))
+            await singles["c"].move("x", singles.full("b"))
+            await singles.until(lambda: not store.connected, 60.0)
             await singles.until(lambda: singles.owner_or_none("x") in ("b", "c"), 60.0)
             store.connect_again()
             await singles.clock.pass_time(30.0)
@@ -159,37 +166,31 @@ def test_what_was_acknowledged_survives_if_the_owner_is_cut_off_while_it_renews_
 def test_a_state_that_a_new_owner_asks_for_is_parked_before_thousands_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    requests = 0
-    send = SingletonTransport.send
-
-    def counted(transport: SingletonTransport, to: Pid, name: bytes, item: object) -> None:
-        nonlocal requests
-        requests += isinstance(item, ParkedStateRequest)
-        send(transport, to, name, item)
-
     async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            owner, fence = await owned(singles)
-            await (await ledger(singles, owner)).call(Ledger.add, 5)
-            # The others come first, and take very long.
-            monkeypatch.setattr(singles[owner]._host, "_backlog", Backlog(singles.clock, at_once=0))
-            singles.stores[owner].disconnect()
-            await singles.until(lambda: singles.fence("x") > fence)
-            await singles.until(lambda: bool(effects(singles.fence("x"))))
-            assert effects(singles.fence("x")) == [("take_over", 5)]
-            assert requests == 1, "it is answered as soon as the state is parked"
+        async with Singles("ab") as singles:
+            for keys in (range(120), ["x"]):
+                refs = await asyncio.gather(
+                    *(singles["a"].get(Name(Ledger, key), pin=singles.full("a")) for key in keys)
+                )
+                await singles.soon(asyncio.gather(*(ref.call(Ledger.add, 5) for ref in refs)))
+            request, messages = (
+                ParkedStateRequest(singles.host("b"), singles.fence("x")),
+                Messages(monkeypatch),
+            )
+            store = singles.stores["a"]
+            store.session.subscribe(lambda _, opened: opened or singles.receive("a", "x", request))
+            store.disconnect()
+            Ledger.log.clear()
+            await singles.until(lambda: singles["a"].parked() == 121)
+            assert [name for name, _, what in Ledger.log if what[0] == "hand_over"].index("x") < 100
+            first = messages.sent(ParkedStateOffer)[0]
+            assert first.name == encode_name("x"), "it is answered as soon as the state is parked"
 
-    monkeypatch.setattr(SingletonTransport, "send", counted)
     run(main())
 
 
 def test_a_busy_node_is_not_asked_for_a_state_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    requests = 0
-
-    def ignored(offers: Offers, name: bytes, ask: ParkedStateRequest) -> None:
-        nonlocal requests
-        requests += 1
+    requests = Messages(monkeypatch).hold(ParkedStateRequest)
 
     async def main() -> None:
         Ledger.log.clear()
@@ -198,33 +199,33 @@ def test_a_busy_node_is_not_asked_for_a_state_again_and_again(monkeypatch: pytes
             singles.stores[owner].disconnect()
             await singles.until(lambda: singles.fence("x") > fence)
             await singles.until(lambda: bool(effects(singles.fence("x"))))
-            assert 2 <= requests <= 15, f"{requests} requests within ten seconds"
+            assert 2 <= len(requests) <= 15, "within ten seconds"
 
-    monkeypatch.setattr(Offers, "asked", ignored)
     run(main())
 
 
-def _is_ledger(singles: Singles, letter: str, pid: Any) -> bool:
-    info = singles.nodes[letter].process_info(pid)
-    return info is not None and info.kind == "Ledger"
+class Lent(Ledger):
+    """Code that runs outside its process has the object."""
+
+    last: ClassVar["Lent"]
+
+    def lend(self) -> None:
+        Lent.last = self
 
 
 def test_a_checkpoint_of_an_owner_whose_session_is_gone_is_refused_and_stores_nothing() -> None:
     async def main() -> None:
-        async with Singles() as singles:
-            owner, fence = await owned(singles)
-            runner = singles[owner]._host.runners[encode_name("x")]
-            ref = await ledger(singles)
-            await ref.call(Ledger.add, 41)
-            await ref.call(Ledger.save)
+        async with Singles("abc", Lent) as singles:
+            ref = await singles["a"].get(Name(Lent, "x"))
+            await ref.call(Lent.add, 41)
+            await ref.call(Lent.save)
+            await ref.call(Lent.lend)
+            fence = singles.fence("x")
             singles.clock.skip(TIMING.session_ttl_s)
             with pytest.raises(ClaimLost):
-                await runner.checkpoint(fence, 42)
+                await Lent.last.checkpoint(42)
             await singles.until(lambda: singles.fence("x") > fence)
-            ref = await ledger(singles)
-            answer = asyncio.ensure_future(ref.call(Ledger.add, 0))
-            await singles.until(answer.done)
-            assert answer.result() == 41
+            assert await singles.soon(ref.call(Lent.add, 0)) == 41
 
     run(main())
 
@@ -232,53 +233,35 @@ def test_a_checkpoint_of_an_owner_whose_session_is_gone_is_refused_and_stores_no
 def test_a_checkpoint_of_unknown_outcome_never_replaces_a_later_one() -> None:
     async def main() -> None:
         async with Singles() as singles:
-            owner, fence = await owned(singles)
-            store, runner = singles.stores[owner], singles[owner]._host.runners[encode_name("x")]
-            late: list[Any] = []
-            txn = store.txn
-
-            async def lost(*args: Any, **kwargs: Any) -> Any:
-                late.append((args, kwargs))
-                raise OSError("as good as OutcomeUnknown")
-
-            store.txn = lost  # type: ignore[method-assign]
-            with pytest.raises(OSError):
-                await runner.checkpoint(fence, 1)
-            store.txn = txn  # type: ignore[method-assign]
-            await runner.checkpoint(fence, 2)
-            assert not (await txn(*late[0][0], **late[0][1])).succeeded
-            await runner.checkpoint(fence, 3)
+            owner, _ = await owned(singles)
+            ref, late = await ledger(singles), next_write(singles.stores[owner], CHECKPOINTS, "is lost")
+            for outcome in ("unknown", "saved"):
+                await ref.call(Ledger.add, 1)
+                assert await ref.call(Ledger.try_to_save) == outcome
+            assert not (await late.arrive()).succeeded
+            assert await ref.call(Ledger.try_to_save) == "saved"
 
     run(main())
 
 
 def test_a_checkpoint_that_arrives_late_is_the_base_of_the_state_that_is_parked() -> None:
+    """The state is parked because a call is cut off. The checkpoint arrives just before the owner gives up its record."""
+
     async def main() -> None:
-        async with Singles() as singles:
-            owner, fence = await owned(singles)
-            store, runner = singles.stores[owner], singles[owner]._host.runners[encode_name("x")]
-            txn, late = store.txn, asyncio.Event()
-
-            async def delayed(*args: Any, **kwargs: Any) -> Any:
-                store.txn = overtaken  # type: ignore[method-assign]
-                await late.wait()
-                return await txn(*args, **kwargs)
-
-            async def overtaken(*args: Any, **kwargs: Any) -> Any:
-                late.set()
-                await saving
-                return await txn(*args, **kwargs)
-
-            store.txn = delayed  # type: ignore[method-assign]
-            saving = asyncio.ensure_future(runner.checkpoint(fence, 1))
-            await turns()
-            parked = ParkedState(encode_name("x"), fence, singles.full(owner), b"state")
-            own, _ = await runner.records.release(fence, store.session.id, parked=parked, failure=None)
-            assert own is not None
-            own, _ = await runner.records.release(fence, store.session.id, parked=parked, failure=None)
-            checkpoint = runner.records.checkpoint()
-            assert own is None and checkpoint is not None
-            assert runner.records.history().missing[-1].base == checkpoint.mod_revision
+        async with Singles("a") as singles:
+            ref, store = await ledger(singles), singles.stores["a"]
+            late = next_write(store, CHECKPOINTS, "is lost")
+            await ref.call(Ledger.add, 5)
+            assert await ref.call(Ledger.try_to_save) == "unknown"
+            await ref.call(Ledger.add, 1)
+            ref.cast(Ledger.wait, asyncio.Event())
+            next_write(store, OWNERS, "succeeds", op=Delete, before=late.arrive)
+            await singles["a"].pause("x")
+            await singles.until(lambda: not singles.fence("x"), 100.0, 1.0)
+            assert singles["a"].parked() == 1
+            await singles["a"].resume("x")
+            await singles.until(lambda: singles["a"].parked() == 0)
+            assert await singles.soon(ref.call(Ledger.add, 0)) == 6
 
     run(main())
 
@@ -359,17 +342,7 @@ def test_parked_state_is_offered_until_an_owner_has_it_and_counts_once(
 ) -> None:
     async def main() -> None:
         Ledger.log.clear()
-        lost = 0
-        read = Singletons.message_arrived
-
-        def intercept(singletons: Singletons, name: bytes, item: object) -> None:
-            nonlocal lost
-            if isinstance(item, ParkedStateOffer) and lost < 2:
-                lost += 1
-            else:
-                read(singletons, name, item)
-
-        monkeypatch.setattr(Singletons, "message_arrived", intercept)
+        lost = Messages(monkeypatch).hold(ParkedStateOffer, times=2)
         async with Singles() as singles:
             ref = await ledger(singles)
             await ref.call(Ledger.add, 5)
@@ -381,7 +354,7 @@ def test_parked_state_is_offered_until_an_owner_has_it_and_counts_once(
             singles.heal(owner)
             await singles.until(lambda: singles[owner].parked() == 0)
             reconciled = [what for _, _, what in Ledger.log if what[0] == "reconcile"]
-            assert lost == 2 and len(reconciled) == 1
+            assert len(lost) == 2 and len(reconciled) == 1
 
     run(main())
 
@@ -399,16 +372,13 @@ def test_state_that_turns_out_to_have_been_handed_over_is_not_offered_to_reconci
             source, _ = await ref.call(Ledger.where)
             target, third = (letter for letter in "abc" if letter != source)
             store = singles.stores[source]
-            txn = store.txn
 
-            async def lossy(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                if any(getattr(op, "key", b"").startswith(b"sc/") for op in then):
-                    store.lose_next_reply()
-                    # Before the store's next turn, in which it would learn of the commit.
-                    asyncio.get_running_loop().call_soon(singles.cut_off, source)
-                return await txn(if_, then, else_, **kwargs)
+            def lose_reply() -> None:
+                store.lose_next_reply()
+                # Before the store's next turn, in which it would learn of the commit.
+                asyncio.get_running_loop().call_soon(singles.cut_off, source)
 
-            store.txn = lossy  # type: ignore[method-assign]
+            next_write(store, CHECKPOINTS, "succeeds", before=lose_reply)
             await singles[third].move("x", singles.full(target))
             await singles.until(lambda: singles.owner("x") == target)
             ref = await ledger(singles, third)
@@ -416,7 +386,6 @@ def test_state_that_turns_out_to_have_been_handed_over_is_not_offered_to_reconci
             await singles.until(answer.done)
             assert answer.result() == 6 and singles.owner("x") == target
             await singles.until(lambda: singles[source].parked() == 1)
-            store.txn = txn  # type: ignore[method-assign]
             singles.heal(source)
             await singles.until(lambda: singles[source].parked() == 0)
             assert not any(what[0] == "reconcile" for _, _, what in Ledger.log)
@@ -424,7 +393,9 @@ def test_state_that_turns_out_to_have_been_handed_over_is_not_offered_to_reconci
     run(main())
 
 
-def test_a_reference_that_is_used_before_the_first_session_waits_for_the_present_owner() -> None:
+def test_a_reference_that_is_used_before_the_first_session_waits_for_the_present_owner(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Until then, the node may list owners that ended long ago."""
 
     async def main() -> None:
@@ -435,9 +406,10 @@ def test_a_reference_that_is_used_before_the_first_session_waits_for_the_present
             await singles.open("c")
             assert not singles.stores["c"].session.valid() and singles["c"].status_of("x") is not None
             ref = singles.nodes["c"].kernel.codec.decode(sent)
-            route = singles["c"]._router.proxy(encode_name("x")).route
-            assert route.label is None
-            assert await ref.call(Ledger.add, 1) == 1 and route.label is not None
+            messages = Messages(monkeypatch)
+            ref.cast(Ledger.add, 1)
+            assert messages.sent(Envelope) == []
+            assert await ref.call(Ledger.add, 1) == 2 and len(messages.sent(Envelope)) == 2
 
     run(main())
 
@@ -577,28 +549,11 @@ def test_a_lost_session_is_told_once_for_all_singletons_and_says_that_the_loop_s
 def test_a_node_that_comes_back_offers_its_states_no_faster_than_they_are_dealt_with(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("quorate.registry.singletons.earlier_states.UNDER_WAY", 3)
-    waiting: dict[bytes, None] = {}
-    most = 0
-    message_arrived, found = Singletons.message_arrived, OwnerStore.record_held
-
-    def arrived(singletons: Singletons, name: bytes, item: object) -> None:
-        nonlocal most
-        if isinstance(item, ParkedStateOffer):
-            waiting[name] = None
-            most = max(most, len(waiting))
-        message_arrived(singletons, name, item)
-
-    async def settled(store: OwnerStore, running: Any, state: bytes | None = None) -> None:
-        await found(store, running, state)
-        waiting.pop(store._name, None)
-
-    monkeypatch.setattr(Singletons, "message_arrived", arrived)
-    monkeypatch.setattr(OwnerStore, "record_held", settled)
+    shrink(monkeypatch, offers_under_way=3)
+    messages = Messages(monkeypatch)
 
     async def main() -> None:
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Careless)
+        async with Singles("abc", Careless) as singles:
             await singles.clock.pass_time(1.0)  # all nodes publish the export in the store
             keys = [f"k{number}" for number in range(30)]
             refs = [await singles["a"].get(Name(Careless, key)) for key in keys]
@@ -609,34 +564,48 @@ def test_a_node_that_comes_back_offers_its_states_no_faster_than_they_are_dealt_
             await singles.until(lambda: all(singles.owner_or_none(key) in ("a", "b") for key in keys))
             for ref in refs:
                 await ref.call(Careless.add, 1)
+            offers = messages.hold(ParkedStateOffer)
             singles.heal("c")
+            await singles.until(lambda: bool(offers))
+            await singles.clock.pass_time(0.5)
+            assert len(offers) == 3
+            messages.let_pass(ParkedStateOffer)
+            for offer in offers:
+                offer.deliver()
             await singles.until(lambda: singles["c"].parked() == 0)
             await singles.clock.pass_time(2.0)
             assert parked > 3
 
     run(main())
-    assert most == 3
     assert "dropped the state that" in caplog.text
 
 
-def test_a_node_that_has_lost_its_session_takes_no_singletons_before_it_has_stopped_the_old_ones(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+class Unhurried(Ledger):
+    """Hands over when `go` is set."""
+
+    go: ClassVar[asyncio.Event]
+
+    async def hand_over(self) -> int:  # type: ignore[override]
+        await self.go.wait()
+        return self.n
+
+
+def test_a_node_that_has_lost_its_session_takes_no_singletons_before_it_has_stopped_the_old_ones() -> None:
     async def main() -> None:
-        async with Singles("ab") as singles:
-            ref = await singles["b"].get(Name(Ledger, "x"), pin=singles.full("a"))
-            await ref.call(Ledger.add, 1)
+        Unhurried.go = asyncio.Event()
+        async with Singles("ab", Unhurried) as singles:
+            ref = await singles["b"].get(Name(Unhurried, "x"), pin=singles.full("a"))
+            await singles.soon(ref.call(Unhurried.add, 1))
             session = singles.stores["a"].session.id
 
             def is_member() -> bool:
                 return singles.full("a") in [member.node for member in singles["b"].members()]
 
-            with monkeypatch.context() as busy:
-                busy.setattr(singles["a"]._host, "is_idle", lambda: False)
-                singles.clock.skip(TIMING.session_ttl_s)
-                await singles.until(lambda: singles.stores["a"].session.id > session)
-                await singles.clock.pass_time(3.0)
-                assert not is_member()
+            singles.clock.skip(TIMING.session_ttl_s)
+            await singles.until(lambda: singles.stores["a"].session.id > session)
+            await singles.clock.pass_time(3.0)
+            assert not is_member()
+            Unhurried.go.set()
             await singles.until(is_member, 1.0)
             await singles.runs_on("x", "a")
 

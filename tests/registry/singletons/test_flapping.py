@@ -8,15 +8,21 @@ from typing import Any
 import pytest
 
 from quorate.consensus import Put
-from quorate.core import Pid, QuorateError, Ref
+from quorate.core import QuorateError, Ref
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import Name, Parked, Singleton
-from quorate.registry.records.keys import HISTORIES, encode_name
+from quorate.registry.records.keys import (
+    HISTORIES,
+    encode_name,
+)
 from quorate.registry.records.singleton_records import Missing, OwnerRecord, decode_history, encode_history
 from quorate.registry.routing.messages import ParkedStateRequest
 from quorate.registry.routing.router import Router
-from quorate.registry.singletons import earlier_states
-from quorate.registry.singletons.owner_store import OwnerStore
+from tests.registry.support import (
+    Messages,
+    next_write,
+    shrink,
+)
 
 State = dict[str, Any]
 
@@ -92,13 +98,10 @@ def parked(sim: Simulation) -> list[int]:
 
 
 @pytest.mark.parametrize("fault", ["cut off", "paused"])
-def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(
-    fault: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(fault: str) -> None:
     """The store has recorded that the state arrived, so the old owner deletes it. The new owner does not know that
     yet.
     """
-    found = OwnerStore.record_held
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:
@@ -106,18 +109,17 @@ def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(
             await ref.call(Tally.mark, "a")
             await ref.call(Tally.grow, 2_000_000)
 
-            async def answered_late(*args: Any) -> None:
-                await found(*args)
+            async def answered_late() -> None:
                 if fault == "paused":
                     sim.pause("n3", 6)
                 else:
                     sim.isolate("n3")
                 await asyncio.sleep(0.5)
 
-            monkeypatch.setattr(OwnerStore, "record_held", answered_late)
+            recorded = next_write(sim.node("n3").store, HISTORIES, "succeeds", after=answered_late)
             await moved(sim, "n3")
             await sim.run_for(7)
-            monkeypatch.undo()
+            assert recorded.count == 1
             sim.heal()
             await sim.run_for(30)
             assert await ref.within(20).call(Tally.read) == {"a": 1}
@@ -130,23 +132,18 @@ def test_a_node_that_started_with_nothing_is_not_asked_for_earlier_states(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each new owner would ask for every earlier one, and thousands of singletons may have to start."""
-    asked: list[int] = []
-
-    def request(host: Pid, fence: int) -> ParkedStateRequest:
-        asked.append(fence)
-        return ParkedStateRequest(host, fence)
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:
             ref = await begun(sim, "n2")
-            monkeypatch.setattr(earlier_states, "ParkedStateRequest", request)
+            messages = Messages(monkeypatch)
             for old, new in (("n2", "n3"), ("n3", "n2"), ("n2", "n3"), ("n3", "n2")):
                 sim.kill(old)
                 await moved(sim, new)
                 sim.restart(old)
                 await sim.run_for(5)
             assert await ref.within(20).call(Tally.read) == {}
-            assert asked == []
+            assert messages.sent(ParkedStateRequest) == []
 
     simulate(main)
 
@@ -331,7 +328,7 @@ def test_a_drain_stores_the_state_of_a_singleton_that_hangs_while_it_takes_it_ba
 
 
 def test_a_reconcile_that_was_broken_off_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.singletons.earlier_states.REFUSALS_LIMIT", 1)
+    shrink(monkeypatch, refusals=1)
     reconcile = Tally.reconcile
 
     async def slow(tally: Tally, parked: Parked[State]) -> None:
@@ -359,7 +356,7 @@ def test_a_reconcile_that_was_broken_off_is_no_refusal(monkeypatch: pytest.Monke
 
 
 def test_a_busy_owner_does_not_hold_up_what_is_offered_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.singletons.earlier_states.UNDER_WAY", 1)
+    shrink(monkeypatch, offers_under_way=1)
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:

@@ -1,20 +1,34 @@
 """Moves of singletons between live nodes, with messages in transit, and with crashes at every step."""
 
 import asyncio
+from math import inf
 from typing import Any
 
 import pytest
 
-from quorate.consensus import Delete, NoQuorum, OutcomeUnknown, StoreError
+from quorate.consensus import Delete
 from quorate.core import CalleeExited, CallError, Pid, Ref
-from quorate.registry import Name, Singleton, Singletons
-from quorate.registry.records.keys import OWNERS, encode_name
+from quorate.registry import Name, Singleton
+from quorate.registry.records.keys import (
+    CHECKPOINTS,
+    OWNERS,
+    encode_name,
+)
 from quorate.registry.records.singleton_records import decode_history
 from quorate.registry.routing.delivery_machine import Accept, Bounce, Delivery, Envelope, Flush
 from quorate.registry.routing.messages import Plain, StateReceived, StateTransfer
 from quorate.registry.routing.route_machine import RoutedMessage
-from quorate.registry.singletons.context import HostConfig
-from tests.registry.support import Ledger, MemoryDisk, Singles
+from quorate.registry.singletons.service import HostConfig
+from tests.registry.support import (
+    Fate,
+    Ledger,
+    MemoryDisk,
+    Messages,
+    Singles,
+    next_write,
+    shrink,
+    tables_with,
+)
 from tests.support import run, turns
 
 
@@ -208,23 +222,6 @@ def test_a_move_that_is_called_off_before_the_state_was_given_away_leaves_the_st
     run(main())
 
 
-class Lossy:
-    """Calls `act` instead of delivering the first message of some kind, for example to kill a node at that moment."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, kind: type, act: Any) -> None:
-        self.hits = 0
-        read = Singletons.message_arrived
-
-        def intercept(singletons: Singletons, name: bytes, item: object) -> None:
-            if isinstance(item, kind) and not self.hits:
-                self.hits += 1
-                act()
-                return
-            read(singletons, name, item)
-
-        monkeypatch.setattr(Singletons, "message_arrived", intercept)
-
-
 @pytest.mark.parametrize("step", [StateTransfer, StateReceived])
 @pytest.mark.parametrize("victim", ["source", "target"])
 def test_if_either_side_dies_in_the_middle_of_a_move_the_singleton_exists_afterwards_once(
@@ -240,9 +237,10 @@ def test_if_either_side_dies_in_the_middle_of_a_move_the_singleton_exists_afterw
             source, old = await ref.call(Ledger.where)
             target, third = others(singles, source)
             dead = source if victim == "source" else target
-            lossy = Lossy(monkeypatch, step, lambda: singles.kill(dead))
+            lost = Messages(monkeypatch).hold(step, times=1)
             await singles["a"].move("x", singles.full(target))
-            await singles.until(lambda: lossy.hits == 1)
+            await singles.until(lambda: bool(lost))
+            singles.kill(dead)
             ref = await ledger(singles, third)
             answer = asyncio.ensure_future(ref.within(60).call(Ledger.add, 1))
             await singles.until(answer.done)
@@ -297,19 +295,10 @@ def test_a_commit_of_unknown_outcome_ends_with_one_owner_who_has_the_state(lost:
             source, old = await ref.call(Ledger.where)
             target, third = others(singles, source)
             store = singles.stores[source]
-            txn = store.txn
-
-            async def lossy(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                moving = any(getattr(op, "key", b"").startswith(b"sc/") for op in then)
-                if moving and lost == "reply":
-                    store.lose_next_reply()
-                elif moving:
-                    from quorate.consensus import OutcomeUnknown
-
-                    raise OutcomeUnknown("lost on the way")
-                return await txn(if_, then, else_, **kwargs)
-
-            store.txn = lossy  # type: ignore[method-assign]
+            if lost == "reply":
+                next_write(store, CHECKPOINTS, "succeeds", before=store.lose_next_reply)
+            else:
+                next_write(store, CHECKPOINTS, "is lost", times=inf)
             ref = await ledger(singles, third)
             await singles["a"].move("x", singles.full(target))
             await singles.clock.pass_time(0.3)
@@ -329,7 +318,7 @@ def test_large_states_move_too() -> None:
             ref = await singles["a"].get(Name(Bulky, "bulk"))
             source = await ref.call(Bulky.fill, 3_000_000)
             target = others(singles, source)[0]
-            await singles["a"].move("bulk", singles.full(target))
+            await singles.soon(singles["a"].move("bulk", singles.full(target)))
             await singles.runs_on("bulk", target)
             assert await ref.call(Bulky.size) == 3_000_000
 
@@ -365,7 +354,7 @@ def test_a_hand_over_that_raises_is_a_crash_and_the_singleton_goes_on_from_its_c
             await ref.call(Stubborn.add, 5)
             source, _ = await ref.call(Stubborn.where)
             target = others(singles, source)[0]
-            await singles["a"].move("stubborn", singles.full(target))
+            await singles.soon(singles["a"].move("stubborn", singles.full(target)))
             await singles.runs_on("stubborn", target)
             assert await ref.call(Stubborn.add, 1) == 6
 
@@ -385,7 +374,7 @@ def test_a_state_that_cannot_be_encoded_stays_where_it_is() -> None:
             ref = await singles["a"].get(Name(Rooted, "rooted"))
             await ref.call(Rooted.add, 5)
             source, fence = await ref.call(Rooted.where)
-            await singles["a"].move("rooted", singles.full(others(singles, source)[0]))
+            await singles.soon(singles["a"].move("rooted", singles.full(others(singles, source)[0])))
             await singles.clock.pass_time(3.0)
             assert await ref.call(Rooted.add, 1) == 6
             assert (singles.owner("rooted"), singles.fence("rooted")) == (source, fence)
@@ -491,10 +480,10 @@ def test_a_drain_does_not_wait_for_a_router_whose_flush_came_before_the_move_was
             await singles["a"].get(Name(Ledger, "x"), pin=singles.full("a"))
             await singles.runs_on("x", "a")
             fence = singles.fence("x")
-            host, name = singles["a"]._host, encode_name("x")
             router = Pid(singles.full("b"), 1, 999)  # a router whose node has not sent its later messages yet
-            host.message_arrived(name, Envelope(router, fence, RoutedMessage(1, Plain("a message"), False)))
-            host.message_arrived(name, Flush(router, fence, 1, over=fence))
+            singles.receive("a", "x", Envelope(router, fence, RoutedMessage(1, Plain("a message"), False)))
+            singles.receive("a", "x", Flush(router, fence, 1, over=fence))
+            await turns()
             started = singles.clock.monotonic()
             draining = asyncio.ensure_future(singles["a"].drain(20.0))
             await singles.until(draining.done)
@@ -620,27 +609,16 @@ def test_what_the_store_does_not_take_when_it_is_given_up_is_parked() -> None:
     run(main())
 
 
-@pytest.mark.parametrize("errors", [[NoQuorum], [OutcomeUnknown], [NoQuorum, OutcomeUnknown]])
-def test_a_state_counts_once_if_the_store_does_not_confirm_that_it_was_given_up(
-    errors: list[type[StoreError]],
-) -> None:
+@pytest.mark.parametrize("fates", [["fails"], ["is unconfirmed"], ["fails", "is unconfirmed"]])
+def test_a_state_counts_once_if_the_store_does_not_confirm_that_it_was_given_up(fates: list[Fate]) -> None:
     async def main() -> None:
         async with Singles("ab", disks={letter: MemoryDisk() for letter in "ab"}) as singles:
             ref = await singles["b"].get(Name(Ledger, "x"), pin=singles.full("a"))
             assert await singles.soon(ref.call(Ledger.add, 5)) == 5
-            txn, left = singles.stores["a"].txn, list(errors)
-
-            async def unconfirmed(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                gives_up = any(isinstance(op, Delete) and op.key.startswith(OWNERS) for op in then)
-                error = left.pop(0) if gives_up and left else None
-                result = None if error is NoQuorum else await txn(if_, then, else_, **kwargs)
-                if error is not None:
-                    raise error("as asked")
-                return result
-
-            singles.stores["a"].txn = unconfirmed  # type: ignore[method-assign]
+            # The seam that was added last catches a write first.
+            writes = [next_write(singles.stores["a"], OWNERS, fate, op=Delete) for fate in reversed(fates)]
             await singles.soon(singles["a"].stop())
-            assert left == []
+            assert all(write.count for write in writes)
             singles.kill("a")
             assert await singles.soon(ref.within(60).call(Ledger.add, 1)) == 6
             await singles.open("a")
@@ -673,15 +651,16 @@ def test_calls_under_way_to_a_node_that_dies_fail_with_unknown_outcome_and_later
 def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
     async def main() -> None:
         async with Singles("ab") as singles:
-            router, host = Pid(singles.full("b"), 1, 999), singles["a"]._host
-            for number in range(10):
-                name = encode_name(f"none/{number}")
-                host.message_arrived(
-                    name, Envelope(router, 10**15, RoutedMessage(1, Plain("a message"), False))
+            router, keys = Pid(singles.full("b"), 1, 999), [f"none/{number}" for number in range(10)]
+            for key in keys:
+                singles.receive(
+                    "a", key, Envelope(router, 10**15, RoutedMessage(1, Plain("a message"), False))
                 )
-                host.message_arrived(name, StateTransfer(router, 5, 1, b"", None))
-            assert len(host.runners) == 10
-            await singles.until(lambda: not host.runners)
+                singles.receive("a", key, StateTransfer(router, 5, 1, b"", None))
+            await turns()
+            assert tables_with(*keys) >= 10
+            await singles.clock.pass_time(15.0)
+            assert tables_with(*keys) == 0
 
     run(main())
 
@@ -689,19 +668,20 @@ def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
 def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_pile_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorate.registry.singletons.host.WAITING_AT_A_TICK", 0)  # the flood is faster
-    monkeypatch.setattr("quorate.registry.singletons.host.WAITING_LIMIT", 10)
+    shrink(monkeypatch, unknown_names=10, unknown_names_at_a_tick=0)  # the flood is faster
 
     async def main() -> None:
         async with Singles("ab") as singles:
-            router, host = Pid(singles.full("b"), 1, 999), singles["a"]._host
-            letter = Envelope(router, 10**15, RoutedMessage(1, Plain("a message"), False))
-            for burst in range(5):
-                for number in range(10):
-                    host.message_arrived(encode_name(f"none/{burst}/{number}"), letter)
-                now = host.now()
-                await singles.until(lambda: host.directory.known_as_of > now)  # noqa: B023 -- used here
-            assert len(host.runners) <= 10
+            router = Pid(singles.full("b"), 1, 999)
+            envelope = Envelope(router, 10**15, RoutedMessage(1, Plain("a message"), False))
+            keys, kept = [f"flood/{number}" for number in range(50)], []
+            for first in range(0, 50, 10):
+                for key in keys[first : first + 10]:
+                    singles.receive("a", key, envelope)
+                await singles.clock.pass_time(2.0)
+                if first in (0, 40):
+                    kept.append(tables_with(*keys))
+            assert 0 < kept[1] <= kept[0]
 
     run(main())
 
@@ -742,8 +722,10 @@ def test_a_node_stays_until_a_caller_that_came_after_the_move_knows_the_new_owne
             await singles["a"].move("x", singles.full("b"))
             await singles.runs_on("x", "b")
             assert await ref.call(Ledger.add, 1) == 1, "a forwards it"
-            assert not singles["a"]._empty(), "if a left now, c could not tell what became of its next calls"
+            draining = asyncio.ensure_future(singles["a"].drain(20.0))
+            await singles.clock.pass_time(1.2)
+            assert not draining.done(), "if a left now, c could not tell what became of its next calls"
             singles.stores["c"].connect_again()
-            await singles.until(singles["a"]._empty)
+            await singles.until(draining.done, 2.0)
 
     run(main())

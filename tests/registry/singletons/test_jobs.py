@@ -148,8 +148,7 @@ class Feed(Ledger):
 def test_a_run_that_always_raises_on_one_node_is_tried_on_another_and_the_status_says_why() -> None:
     async def main() -> None:
         Feed.nodes = []
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Feed)
+        async with Singles("abc", Feed) as singles:
             await singles["a"].get(Name(Feed, "x"))
             await singles.until(lambda: "as asked" in (singles["a"].status()[0].error or ""))
             await singles.until(lambda: len(set(Feed.nodes)) == 2)

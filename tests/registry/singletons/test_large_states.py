@@ -1,22 +1,35 @@
 """A state that is too large for the store moves in parts, and is on some disk at each step of the move."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from math import inf
 from typing import Any
 
 import pytest
 
-from quorate.consensus import OutcomeUnknown
 from quorate.core import QuorateError, Ref
-from quorate.registry import Name, Parked, Singleton, Singletons
+from quorate.registry import Name, Parked, Singleton
+from quorate.registry.records.keys import (
+    HISTORIES,
+    OWNERS,
+    encode_name,
+)
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, MISSING_LIMIT
 from quorate.registry.routing import bulk
 from quorate.registry.routing.messages import BulkBegin, BulkPart, BulkReceived, StateReceived
-from quorate.registry.singletons.owner_store import OwnerStore
-from quorate.registry.singletons.runner_base import RunnerBase
-from tests.registry.support import MemoryDisk, MemoryFile, Singles, limit_disk
+from tests.registry.support import (
+    MemoryDisk,
+    MemoryFile,
+    Messages,
+    Singles,
+    limit_disk,
+    next_write,
+    shrink,
+    tables_with,
+    to_node,
+)
 from tests.support import run
 
 FILLER = bytes(range(256)) * (CHECKPOINT_BYTES // 256 + 1)
@@ -121,36 +134,16 @@ async def started(with_disks: str = "abc") -> AsyncIterator[Nodes]:
             nodes.go.set()
 
 
-def intercept(monkeypatch: pytest.MonkeyPatch, act: Callable[[Any, Callable[[], None]], object]) -> None:
-    """Call `act(item, deliver)` for each message about a singleton."""
-    read = Singletons.message_arrived
-    monkeypatch.setattr(
-        Singletons, "message_arrived", lambda self, name, item: act(item, lambda: read(self, name, item))
-    )
-
-
-def message_types(monkeypatch: pytest.MonkeyPatch) -> list[type]:
-    """A list that gets the type of each message about a singleton from now on."""
-    seen: list[type] = []
-
-    def note(item: object, deliver: Callable[[], None]) -> None:
-        seen.append(type(item))
-        deliver()
-
-    intercept(monkeypatch, note)
-    return seen
-
-
 def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
-        seen = message_types(monkeypatch)
+        messages = Messages(monkeypatch)
         async with started() as nodes:
             nodes.slow_disk(monkeypatch, "b")
             await nodes.moved("b")
             assert await nodes.call(Heavy.add, 100) == 111 and await nodes.call(Heavy.is_filled)
-            assert seen.count(BulkBegin) == 1
+            assert len(messages.sent(BulkBegin)) == 1
             await nodes.wait(40)  # the source offers it meanwhile
             assert nodes["a"].parked() == 1 and await nodes.call(Heavy.add, 0) == 111
             nodes.go.set()
@@ -167,37 +160,35 @@ def test_a_state_that_has_moved_once_survives_a_loss_of_power_at_each_step_of_th
 ) -> None:
     async def main() -> None:
         async with started() as nodes:
+
+            def lose_power() -> None:
+                for letter in victims:
+                    nodes.lose_power(letter)
+
             await nodes.moved("b")
             if step != "first move":
                 await nodes.moved("a")
                 await nodes.call(Heavy.add, 100)
-                reached, commit = asyncio.Event(), OwnerStore.commit
-                last = {"part": BulkPart, "received": StateReceived}.get(step)
-
-                async def committed(*args: Any) -> Any:
-                    await commit(*args)
-                    for letter in victims:
-                        nodes.lose_power(letter)
-                    reached.set()
-                    raise OutcomeUnknown("no reply")
-
+                messages = Messages(monkeypatch)
                 with monkeypatch.context() as patch:
-                    intercept(patch, lambda item, deliver: reached.set() if type(item) is last else deliver())
-                    if step == "committed":
-                        patch.setattr(OwnerStore, "commit", committed)
                     if step == "running":
                         nodes.slow_disk(patch, "b")
                     if step in ("running", "on disk"):
                         await nodes.moved("b")
-                    else:
+                    elif step == "committed":
+                        commit = next_write(nodes.stores["a"], OWNERS, "is unconfirmed", after=lose_power)
                         await nodes.move("b")
-                        await nodes.until(reached.is_set)
-                    for letter in victims if step != "committed" else "":
-                        nodes.lose_power(letter)
+                        await nodes.until(lambda: commit.count == 1 and victims[0] not in nodes.singletons)
+                    else:
+                        held = messages.hold(last := BulkPart if step == "part" else StateReceived)
+                        await nodes.move("b")
+                        await nodes.until(lambda: bool(held))
+                        messages.let_pass(last)
+                    if step != "committed":
+                        lose_power()
                     nodes.go.set()
             else:
-                for letter in victims:
-                    nodes.lose_power(letter)
+                lose_power()
             await nodes.wait(8)
             for letter in victims:
                 await nodes.open(letter)
@@ -228,17 +219,14 @@ def test_a_singleton_that_crashes_begins_again_with_the_state_that_moved(with_di
 
 @pytest.mark.parametrize("recorded", [True, False])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
-def test_the_state_counts_once_if_another_owner_was_used_meanwhile(
-    fault: str, recorded: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_state_counts_once_if_another_owner_was_used_meanwhile(fault: str, recorded: bool) -> None:
     async def main() -> None:
         async with started() as nodes:
-            with monkeypatch.context() as patch:
-                if not recorded:
-                    patch.setattr(OwnerStore, "record_held", lambda *args: asyncio.sleep(0))
-                await nodes.moved("b")
+            record = next_write(nodes.stores["b"], HISTORIES, "fails", times=0 if recorded else inf)
+            await nodes.moved("b")
             await nodes.call(Heavy.add, 100)
             nodes.lose_power("b") if fault == "killed" else nodes.cut_off("b")
+            record.end()
             await nodes.wait(8)
             assert await nodes.call(Heavy.add, 1000) == (1001 if recorded else 1011)
             await nodes["c"].move("x", nodes.full(nodes.owner("x")))
@@ -251,13 +239,15 @@ def test_the_state_counts_once_if_another_owner_was_used_meanwhile(
 
 
 @pytest.mark.parametrize("back_s", [0, 8])
-def test_the_state_never_replaces_a_later_checkpoint(back_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_never_replaces_a_later_checkpoint(back_s: int) -> None:
     async def main() -> None:
         async with started() as nodes:
             await nodes.moved("b")
             await nodes.call(Heavy.add, 100)
-            monkeypatch.setattr(RunnerBase, "drop_interim", lambda *args: None)  # the node dies before
+            disk = nodes.memory["b"]
+            before = dict(disk.durable), dict(disk.synced)
             await nodes.call(Heavy.shrink_and_save)
+            disk.durable, disk.synced = before  # the node dies before it has deleted its copy
             nodes.lose_power("b")
             assert nodes.copies() == {"b": 1}
             await nodes.wait(back_s)
@@ -269,21 +259,16 @@ def test_the_state_never_replaces_a_later_checkpoint(back_s: int, monkeypatch: p
 
 
 @pytest.mark.parametrize("then", ["killed", "checkpoint"])
-def test_the_state_follows_an_ownership_that_is_renewed(then: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_follows_an_ownership_that_is_renewed(then: str) -> None:
     async def main() -> None:
         async with started() as nodes:
             await nodes.moved("b")
             fence = nodes.fence("x")
-
-            async def unknown(*args: Any) -> Any:
-                await nodes.move("b")
-                raise OutcomeUnknown("no reply")
-
-            with monkeypatch.context() as patch:
-                patch.setattr(OwnerStore, "commit", unknown)
-                await nodes.move("a")
-                await nodes.until(lambda: nodes.fence("x") > fence)
-                await nodes.wait(5)
+            store, away = nodes.stores["b"], to_node(nodes.full("a"))
+            next_write(store, OWNERS, "is lost", only=away, before=lambda: nodes.move("b"))
+            await nodes.move("a")
+            await nodes.until(lambda: nodes.fence("x") > fence)
+            await nodes.wait(5)
             assert await nodes.call(Heavy.add, 100) == 111
             if then == "checkpoint":
                 await nodes.call(Heavy.shrink_and_save)
@@ -320,11 +305,8 @@ def test_a_slow_transfer_continues_beyond_the_time_limit_and_lets_other_calls_pa
     async def main() -> None:
         async with started() as nodes:
             other = await nodes.soon(nodes["a"].get(Name(Heavy, "other"), pin=nodes.full("b")))
-            held: list[Callable[[], None]] = []
-            intercept(
-                monkeypatch,
-                lambda item, deliver: held.append(deliver) if type(item) is BulkReceived else deliver(),
-            )
+            messages = Messages(monkeypatch)
+            held = messages.hold(BulkReceived)
             await nodes.move("b")
             await nodes.until(lambda: bool(held))
             waiting = asyncio.ensure_future(nodes.ref.within(90).call(Heavy.add, 0))
@@ -332,11 +314,11 @@ def test_a_slow_transfer_continues_beyond_the_time_limit_and_lets_other_calls_pa
                 await nodes.wait(3)
                 assert len(held) == 1 and nodes.owner("x") == "a", "one window is under way"
                 assert await nodes.soon(other.call(Heavy.add, 1)) == part
-                nodes["a"]._transport.submit(held.pop())
+                held.pop().deliver()
             assert not waiting.done()
             assert await nodes.soon(waiting) == 11, "without progress, the move is called off"
-            monkeypatch.undo()
-            nodes["a"]._transport.submit(held.pop())
+            messages.let_pass(BulkReceived)
+            held.pop().deliver()
             await nodes.runs_on("x", "b")
             assert await nodes.call(Heavy.is_filled)
 
@@ -379,12 +361,12 @@ def test_the_source_keeps_its_copy_if_the_singleton_crashes_on_a_full_disk_and_i
 
 def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        seen = message_types(monkeypatch)
+        messages = Messages(monkeypatch)
         async with started() as nodes:
             refused = limit_disk(monkeypatch, nodes.memory["b"], 500_000)
             await nodes.moved("b")
             await nodes.wait(200)
-            assert len(refused) <= 7 and seen.count(BulkBegin) <= 4
+            assert len(refused) <= 7 and len(messages.sent(BulkBegin)) <= 4
 
     run(main())
 
@@ -393,16 +375,19 @@ def test_the_source_has_nothing_to_wait_for_after_the_singleton_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
+        before = tables_with("x")
         async with started() as nodes:
             nodes.slow_disk(monkeypatch, "b")
             await nodes.moved("b")
-            assert nodes["a"]._host.given
+            draining = asyncio.ensure_future(nodes["a"].drain(100.0))
+            await nodes.wait(5)
+            assert not draining.done(), "it waits until the state is on the disk of b"
             removed = asyncio.ensure_future(nodes["c"].remove("x"))
             await nodes.wait(1)
             nodes.go.set()
             await nodes.soon(removed)
-            await nodes.wait(10)
-            assert not nodes["a"]._host.given and not nodes["a"]._host.offers._sent
+            await nodes.wait(15)
+            assert draining.done() and tables_with("x") <= before
 
     run(main())
 
@@ -425,7 +410,7 @@ def test_the_record_of_a_state_does_not_grow_with_each_crash() -> None:
             for _ in range(3):
                 await crash(nodes)
             await nodes.wait(3)
-            assert [len(state.holds) for state in nodes["b"]._parking.interim()] == [1]
+            assert [len(state.holds) for state in Parking(nodes.memory["b"]).interim()] == [1]
 
     run(main())
 
@@ -433,14 +418,20 @@ def test_the_record_of_a_state_does_not_grow_with_each_crash() -> None:
 def test_a_state_that_cannot_be_set_aside_stays_parked(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    shrink(monkeypatch, expiry_s=5.0)
+
     async def main() -> None:
         async with started() as nodes:
             await nodes.moved("b")
-            limit_disk(monkeypatch, nodes.memory["b"], 1_500_000)
-            [state] = nodes["b"]._parking.interim()
-            await nodes["b"]._host.offers._set_aside(state, "as asked")
-            assert "stays parked" in caplog.text and Parking(nodes.memory["b"]).interim() == [state]
-            assert nodes.memory["b"].list("parked") == ["1.state", "states.log"]
+            nodes.cut_off("b")
+            await nodes.wait(12)
+            disk = nodes.memory["b"]
+            files = disk.list("parked")
+            [state] = Parking(disk).of(encode_name("x"))
+            limit_disk(monkeypatch, disk, 1_500_000)
+            nodes.heal("b")
+            await nodes.until(lambda: "stays parked" in caplog.text)
+            assert Parking(disk).of(encode_name("x")) == [state] and disk.list("parked") == files
 
     run(main())
 

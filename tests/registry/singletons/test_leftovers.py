@@ -1,6 +1,5 @@
 """What removed singletons and lost nodes leave behind."""
 
-import gc
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -8,10 +7,10 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
-from quorate.registry.records.keys import ENTITIES, encode_name
-from quorate.registry.singletons import earlier_states
+from quorate.registry.records.keys import ENTITIES
+from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
 from tests.registry.states.support import cluster, find, move, owner
-from tests.registry.support import Ledger, MemoryDisk, Singles
+from tests.registry.support import Ledger, MemoryDisk, Messages, Singles, shrink, tables_with
 from tests.support import run
 
 
@@ -21,12 +20,6 @@ class Errand(quorate.Singleton[None]):
 
     async def finish(self):
         await self.retire()
-
-
-def tables_with(name):
-    key = encode_name(name)
-    gc.collect()
-    return [one for one in gc.get_objects() if isinstance(one, dict | set) and key in one]
 
 
 @pytest.mark.parametrize("how", ["remove", "retire"])
@@ -42,7 +35,7 @@ def test_a_removed_singleton_leaves_nothing_in_memory_and_its_references_stay_us
             await (node.singletons.remove(key) if how == "remove" else ref.call(Errand.finish))
             await sim.run_for(15)
             assert [len(sim.node(short).processes()) for short in sim.names] == before
-            assert tables_with(key) == []
+            assert tables_with(key) == 0
             with pytest.raises(quorate.NoProcess, match="was removed"):
                 await ref.call(Errand.ping)
             await sim.run_for(15)
@@ -106,7 +99,7 @@ class Counter(Plain):
 
 @pytest.fixture
 def soon_expired(monkeypatch):
-    monkeypatch.setattr(earlier_states, "EXPIRY_S", 30.0)
+    shrink(monkeypatch, expiry_s=30.0)
 
 
 @asynccontextmanager
@@ -154,8 +147,9 @@ def test_silent_holders_are_waited_for_together(monkeypatch):
                 assert singles.clock.monotonic() < began + 6
 
     Ledger.log.clear()
-    monkeypatch.setattr(earlier_states.Offers, "asked", lambda *_: None)
-    monkeypatch.setattr(earlier_states.Offers, "tick", lambda *_: None)
+    messages = Messages(monkeypatch)
+    messages.hold(ParkedStateRequest)
+    messages.hold(ParkedStateOffer)
     run(main())
 
 

@@ -1,16 +1,45 @@
 """Merges of parked states that the store does not learn of, or that overlap with checkpoints."""
 
-import asyncio
 from typing import Any
 
 import pytest
 
-from quorate.consensus import OutcomeUnknown, Put
+from quorate.core import reentrant
 from quorate.registry import Name
 from quorate.registry.records.keys import CHECKPOINTS
-from tests.registry.singletons.test_outages import Cautious, Plain, add, singles, writes
-from tests.registry.support import Ledger
-from tests.support import run
+from quorate.registry.routing.messages import ParkedStateOffer
+from tests.registry.singletons.test_outages import Cautious, Plain, add, singles
+from tests.registry.support import Ledger, Messages, Singles, Write, next_write, of_state
+from tests.support import run, turns
+
+
+class Saving(Ledger):
+    """Makes checkpoints while it handles other messages."""
+
+    @reentrant
+    async def save_meanwhile(self) -> None:
+        await self.checkpoint(self.n)
+
+
+class CautiousSaving(Saving, Cautious):
+    pass
+
+
+async def two_checkpoints(cluster: Singles, kind: type[Saving]) -> Write:
+    """The singleton on b begins two checkpoints. The first one hangs, so the second one has to wait."""
+    first = next_write(cluster.stores["b"], CHECKPOINTS, "hangs")
+    ref = await cluster["b"].get(Name(kind, "x"))
+    for _ in range(2):
+        ref.cast(Saving.save_meanwhile)
+    await cluster.until(lambda: first.count == 1)
+    return first
+
+
+async def merged_on_b(cluster: Singles) -> None:
+    """The node a comes back, and the owner merges its state."""
+    Ledger.log.clear()
+    cluster.heal("a")
+    await cluster.until(lambda: any(what[0] == "reconcile" for _, _, what in Ledger.log))
 
 
 def test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_state() -> None:
@@ -20,17 +49,9 @@ def test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_sta
             await cluster["a"].get(Name(Ledger, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
             await add(cluster, Ledger, 1)
-            store, txn = cluster.stores["a"], cluster.stores["a"].txn
-
-            async def unconfirmed(*args: Any, **kwargs: Any) -> Any:
-                store.txn = txn  # type: ignore[method-assign]
-                await txn(*args, **kwargs)
-                raise OutcomeUnknown("no reply in time")
-
-            store.txn = unconfirmed  # type: ignore[method-assign]
-            (runner,) = cluster["a"]._host.runners.values()
-            with pytest.raises(OutcomeUnknown):
-                await runner.checkpoint(cluster.fence("x"), 1)
+            next_write(cluster.stores["a"], CHECKPOINTS, "is unconfirmed")
+            ref = await cluster["a"].get(Name(Ledger, "x"))
+            assert await ref.call(Ledger.try_to_save) == "unknown"
             await add(cluster, Ledger, 10)
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("b"))
@@ -51,74 +72,53 @@ def test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_sta
 @pytest.mark.parametrize("earlier", ["in doubt", "waiting"])
 def test_an_earlier_checkpoint_does_not_count_as_containing_a_merge(earlier: str) -> None:
     async def main() -> None:
-        async with singles(Cautious) as cluster:
-            await cluster["a"].get(Name(Cautious, "x"), pin=cluster.full("a"))
+        async with singles(CautiousSaving) as cluster:
+            await cluster["a"].get(Name(CautiousSaving, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
-            await add(cluster, Cautious, 5)
+            await add(cluster, CautiousSaving, 5)
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("b"))
             await cluster.runs_on("x", "b")
-            await add(cluster, Cautious, 100)
-            txn, tries = cluster.stores["b"].txn, list[Any]()
-
-            async def flaky(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                if writes(Put, CHECKPOINTS)(then):
-                    tries.append(then)
-                    if len(tries) in ((1, 3) if earlier == "in doubt" else (2,)):
-                        raise OutcomeUnknown("the request was lost")
-                return await txn(if_, then, else_, **kwargs)
-
-            cluster.stores["b"].txn = flaky  # type: ignore[method-assign]
-            (runner,) = cluster["b"]._host.runners.values()
-            instance = runner.instance
-            assert instance is not None
-            saving = asyncio.ensure_future(runner.checkpoint(instance.fence, 100))
+            await add(cluster, CautiousSaving, 100)
+            of_merge = next_write(cluster.stores["b"], CHECKPOINTS, "is lost", only=of_state(105))
             if earlier == "in doubt":
-                with pytest.raises(OutcomeUnknown):
-                    await saving
-                cluster.heal("a")
+                next_write(cluster.stores["b"], CHECKPOINTS, "is lost")
+                ref = await cluster["b"].get(Name(CautiousSaving, "x"))
+                assert await ref.call(Ledger.try_to_save) == "unknown"
+                await merged_on_b(cluster)
             else:
-                async with instance.writing():
-                    cluster.heal("a")
-                    await cluster.until(lambda: bool(instance.holds))
-                await saving
+                first = await two_checkpoints(cluster, CautiousSaving)
+                await merged_on_b(cluster)
+                first.end()
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             await cluster.runs_on("x", "b")
-            assert await add(cluster, Cautious, 0) == 105
+            assert of_merge.count == 1 and await add(cluster, CautiousSaving, 0) == 105
 
     run(main(), allow_unhandled=True)
 
 
 def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had_to_wait() -> None:
     async def main() -> None:
-        async with singles() as cluster:
-            await cluster["a"].get(Name(Ledger, "x"), pin=cluster.full("a"))
+        async with singles(Saving) as cluster:
+            await cluster["a"].get(Name(Saving, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
-            await add(cluster, Ledger, 1)
+            await add(cluster, Saving, 1)
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("b"))
             await cluster.runs_on("x", "b")
-            await add(cluster, Ledger, 10)
-            (runner,) = cluster["b"]._host.runners.values()
-            instance = runner.instance
-            assert instance is not None
-            async with instance.writing():
-                saving = asyncio.ensure_future(runner.checkpoint(instance.fence, 10))
-                await asyncio.sleep(0)
-                cut = asyncio.ensure_future(instance.writing().acquire())  # nothing is written after it
-                cluster.heal("a")
-                await cluster.until(lambda: bool(instance.holds))
-            await saving
-            await cut
-            cluster.cut_off("b")
-            instance.writing().release()
+            await add(cluster, Saving, 10)
+            first = await two_checkpoints(cluster, Saving)
+            await merged_on_b(cluster)
+            next_write(cluster.stores["b"], CHECKPOINTS, "succeeds", after=lambda: cluster.cut_off("b"))
+            first.end()
+            await cluster.until(lambda: not cluster.stores["b"].connected)
             await cluster["c"].move("x", cluster.full("c"))
             await cluster.runs_on("x", "c")
-            await add(cluster, Ledger, 100)
+            await add(cluster, Saving, 100)
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             cluster.heal("b")
             await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
-            assert await add(cluster, Ledger, 0) == 111
+            assert await add(cluster, Saving, 0) == 111
 
     run(main())
 
@@ -126,7 +126,7 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
 @pytest.mark.parametrize(("kind", "merged", "total"), [(Ledger, 101, 111), (Plain, 100, 10)])
 @pytest.mark.parametrize("back", ["before the next start", "after it"])
 def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_unused(
-    back: str, kind: Any, merged: int, total: int
+    back: str, kind: Any, merged: int, total: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
         async with singles(Plain) as cluster:
@@ -139,8 +139,9 @@ def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_un
             await add(cluster, kind, 10)
             cluster.stores["b"].disconnect()
             cluster.heal("a")
-            (runner,) = cluster["b"]._host.runners.values()
-            await cluster.until(lambda: bool(runner.instance and runner.instance.holds), step_s=0.05)
+            messages = Messages(monkeypatch)
+            await cluster.until(lambda: bool(messages.sent(ParkedStateOffer)), step_s=0.05)
+            await turns(60)
             cluster.cut_off("b")
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("c"))

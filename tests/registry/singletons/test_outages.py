@@ -1,16 +1,26 @@
 """States of singletons when owners, the store and its replies fail one after another."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Any, ClassVar
 
 import pytest
 
-from quorate.consensus import Delete, Op, OutcomeUnknown, Put
+from quorate.consensus import Delete
 from quorate.registry import Name, Parked, Singleton
-from quorate.registry.records.keys import CHECKPOINTS, OWNERS
-from quorate.registry.singletons.owner_store import OwnerStore
-from tests.registry.support import Ledger, MemoryDisk, Singles
+from quorate.registry.records.keys import (
+    CHECKPOINTS,
+    OWNERS,
+    encode_name,
+)
+from quorate.registry.records.singleton_records import decode_checkpoint
+from tests.registry.support import (
+    Ledger,
+    MemoryDisk,
+    Singles,
+    next_write,
+    of_state,
+    to_node,
+)
 from tests.support import run
 
 
@@ -18,9 +28,11 @@ class Cautious(Ledger):
     """Does not start while `refuses`, and writes a checkpoint after each merge."""
 
     refuses: ClassVar[bool] = False
+    refused: ClassVar[dict[int | None, str]] = {}  # by state: the first node that did not start with it
 
     def take_over(self, state: int | None) -> None:
         if self.refuses:
+            self.refused.setdefault(state, self.pid.node[0])
             raise ConnectionError("the database is away")
         super().take_over(state)
 
@@ -59,10 +71,6 @@ async def add(cluster: Singles, kind: Any, by: int) -> int:
     return result
 
 
-def writes(kind: type[Op], prefix: bytes) -> Callable[[Any], bool]:
-    return lambda then: any(isinstance(op, kind) and op.key.startswith(prefix) for op in then)
-
-
 def test_a_state_that_an_owner_could_not_start_with_never_replaces_a_later_checkpoint() -> None:
     async def main() -> None:
         async with singles(Cautious) as cluster:
@@ -71,13 +79,8 @@ def test_a_state_that_an_owner_could_not_start_with_never_replaces_a_later_check
             assert await add(cluster, Cautious, 5) == 5
             Cautious.refuses = True
             cluster.stores["a"].disconnect()  # its links still work
-
-            def found() -> list[str]:
-                runners = {letter: one._host.runners.values() for letter, one in cluster.singletons.items()}
-                return [letter for letter, some in runners.items() if any(runner.found for runner in some)]
-
-            await cluster.until(lambda: found() != [])
-            (first,) = found()
+            await cluster.until(lambda: 5 in Cautious.refused)
+            first = Cautious.refused[5]
             then = next(letter for letter in "bc" if letter != first)
             cluster.kill("a")
             cluster.cut_off(first)
@@ -94,7 +97,7 @@ def test_a_state_that_an_owner_could_not_start_with_never_replaces_a_later_check
     try:
         run(main(), allow_unhandled=True)
     finally:
-        Cautious.refuses = False
+        Cautious.refuses, Cautious.refused = False, {}
 
 
 def test_an_unused_owner_that_stops_without_the_store_leaves_nothing_in_the_way_of_the_missing_state() -> (
@@ -133,17 +136,12 @@ def test_a_merge_counts_once_however_late_its_checkpoint_arrives() -> None:
             await cluster.until(lambda: cluster.owner_or_none("x") not in (first, None))
             assert await add(cluster, Cautious, 1) == 1
             store = cluster.stores[cluster.owner("x")]
-            txn, late, arrived = store.txn, list[Any](), list[Any]()
+            late, arrived = next_write(store, CHECKPOINTS, "is lost"), list[Any]()
 
-            async def delayed(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                if not late and writes(Put, CHECKPOINTS)(then):
-                    late.append((if_, then, else_))
-                    raise OutcomeUnknown("no reply in time")
-                if late and not arrived and writes(Delete, OWNERS)(then):
-                    arrived.append(await txn(*late[0]))
-                return await txn(if_, then, else_, **kwargs)
+            async def arrive() -> None:
+                arrived.append(await late.arrive())
 
-            store.txn = delayed  # type: ignore[method-assign]
+            next_write(store, OWNERS, "succeeds", op=Delete, before=arrive)
             cluster.heal(first)
             await cluster.until(lambda: arrived != [] and cluster[first].parked() == 0)
             assert arrived[0].succeeded
@@ -155,16 +153,13 @@ def test_a_merge_counts_once_however_late_its_checkpoint_arrives() -> None:
 def test_a_state_counts_once_if_a_late_checkpoint_arrives_while_its_owner_renews_its_record(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def commit(records: OwnerStore, *rest: object) -> None:
-        raise OutcomeUnknown("the move was lost")
-
     async def main() -> None:
         async with singles() as cluster:
             ref = await cluster["c"].get(Name(Ledger, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
             assert await add(cluster, Ledger, 5) == 5
             fence, store = cluster.fence("x"), cluster.stores["a"]
-            txn, apply, late = store.txn, cluster.backend.commit, list[Any]()
+            apply = cluster.backend.commit
 
             def apply_and_cut(command: bytes) -> object:
                 done = apply(command)
@@ -172,28 +167,55 @@ def test_a_state_counts_once_if_a_late_checkpoint_arrives_while_its_owner_renews
                     cluster.cut_off("a")  # before it hears that its record was renewed
                 return done
 
-            async def delayed(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                if not late:
-                    late.append((if_, then, else_))
-                    raise OutcomeUnknown("no reply in time")
-                if len(late) == 1 and writes(Put, OWNERS)(then):
-                    late.append(await txn(*late[0]))
-                return await txn(if_, then, else_, **kwargs)
-
-            store.txn = delayed  # type: ignore[method-assign]
-            with pytest.raises(OutcomeUnknown):
-                await cluster["a"]._host.runners[next(iter(cluster["a"]._host.runners))].checkpoint(fence, 5)
-            with monkeypatch.context() as lost:
-                lost.setattr(OwnerStore, "commit", commit)
-                lost.setattr(cluster.backend, "commit", apply_and_cut)
+            late = next_write(store, CHECKPOINTS, "is lost")
+            assert await ref.call(Ledger.try_to_save) == "unknown"
+            next_write(store, OWNERS, "is lost", only=to_node(cluster.full("b")))
+            next_write(store, OWNERS, "succeeds", only=to_node(cluster.full("a")), before=late.arrive)
+            with monkeypatch.context() as patch:
+                patch.setattr(cluster.backend, "commit", apply_and_cut)
                 await cluster["c"].move("x", cluster.full("b"))
                 await cluster.until(lambda: not store.connected, 60.0)
             await cluster.until(lambda: cluster.owner_or_none("x") in ("b", "c"), 60.0)
             assert await cluster.soon(ref.within(60).call(Ledger.add, 0)) == 5
-            store.txn = txn  # type: ignore[method-assign]
             cluster.heal("a")
             await cluster.until(lambda: cluster["a"].parked() == 0, 60.0)
             assert await cluster.soon(ref.within(60).call(Ledger.add, 0)) == 5
+
+    run(main())
+
+
+def stored(cluster: Singles) -> object:
+    """The state in the checkpoint of `x`."""
+    codec, item = cluster.nodes["a"].kernel.codec, cluster.backend.machine.get(CHECKPOINTS + encode_name("x"))
+    assert item is not None
+    return codec.decode(decode_checkpoint(codec, item).data)
+
+
+def test_while_the_store_does_not_answer_only_one_checkpoint_is_in_doubt() -> None:
+    async def main() -> None:
+        async with Singles("a") as cluster:
+            ref = await cluster["a"].get(Name(Ledger, "x"))
+            next_write(cluster.stores["a"], CHECKPOINTS, "is unconfirmed", times=2)
+            for outcome, state in (("unknown", 1), ("unknown", 1), ("saved", 3)):
+                await ref.call(Ledger.add, 1)
+                assert (await ref.call(Ledger.try_to_save), stored(cluster)) == (outcome, state)
+
+    run(main())
+
+
+def test_a_late_copy_of_the_first_checkpoint_replaces_no_newer_one() -> None:
+    """A new owner makes the parked state that it begins with its first checkpoint."""
+
+    async def main() -> None:
+        async with Singles("ab") as cluster:
+            ref = await cluster["b"].get(Name(Ledger, "x"), pin=cluster.full("a"))
+            await cluster.soon(ref.call(Ledger.add, 5))
+            late = next_write(cluster.stores["b"], CHECKPOINTS, "is lost", only=of_state(5))
+            cluster.stores["a"].disconnect()
+            await cluster.runs_on("x", "b")
+            assert await add(cluster, Ledger, 1) == 6 == await ref.call(Ledger.save)
+            await late.arrive()
+            assert stored(cluster) == 6
 
     run(main())
 
@@ -206,19 +228,9 @@ def test_a_node_whose_store_took_the_state_but_did_not_confirm_it_does_not_call_
             await cluster["c"].get(Name(Ledger, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
             assert await add(cluster, Ledger, 5) == 5
-            store = cluster.stores["a"]
-            txn, lost = store.txn, list[Any]()
-
-            async def unconfirmed(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                result = await txn(if_, then, else_, **kwargs)
-                if not lost and writes(Delete, OWNERS)(then):
-                    lost.append(result)
-                    raise OutcomeUnknown("no reply in time")
-                return result
-
-            store.txn = unconfirmed  # type: ignore[method-assign]
+            lost = next_write(cluster.stores["a"], OWNERS, "is unconfirmed", op=Delete)
             await cluster.soon(cluster["a"].stop())
-            assert lost and cluster["a"].parked() == 0
+            assert lost.count and cluster["a"].parked() == 0
 
     run(main())
     assert [record.getMessage() for record in caplog.records if record.levelname != "INFO"] == []
@@ -319,18 +331,9 @@ def test_a_checkpoint_that_reconcile_makes_in_a_task_contains_the_merged_state()
             await cluster.until(lambda: cluster.owner_or_none("x") not in (first, None))
             await add(cluster, Hasty, 1)
             store = cluster.stores[cluster.owner("x")]
-            txn, lost = store.txn, list[Any]()
-
-            async def unconfirmed(if_: Any, then: Any, else_: Any = (), **kwargs: Any) -> Any:
-                result = await txn(if_, then, else_, **kwargs)
-                if not lost and writes(Put, CHECKPOINTS)(then):
-                    lost.append(result)
-                    raise OutcomeUnknown("no reply in time")
-                return result
-
-            store.txn = unconfirmed  # type: ignore[method-assign]
+            lost = next_write(store, CHECKPOINTS, "is unconfirmed")
             cluster.heal(first)
-            await cluster.until(lambda: lost != [] and cluster[first].parked() == 0)
+            await cluster.until(lambda: lost.count == 1 and cluster[first].parked() == 0)
             assert await add(cluster, Hasty, 0) == 6
 
     run(main(), allow_unhandled=True)

@@ -1,15 +1,22 @@
 """Singletons that are paused or removed."""
 
 import asyncio
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import pytest
 
 from quorate.consensus import Delete
 from quorate.core import CalleeExited, CallTimeout, NoProcess, sleep
 from quorate.registry import Name, SingletonConflict, SingletonError
-from quorate.registry.records.keys import WANTS, encode_name
-from tests.registry.support import Ledger, Singles
+from quorate.registry.records.keys import (
+    WANTS,
+    encode_name,
+)
+from tests.registry.support import (
+    Ledger,
+    Singles,
+    next_write,
+)
 from tests.support import run, turns
 
 LEDGER = Name(Ledger, "x")
@@ -119,20 +126,13 @@ def test_a_removal_that_the_store_carries_out_late_spares_the_next_singleton_of_
     async def main() -> None:
         async with Singles() as singles:
             await singles["a"].get(LEDGER)
-            store, txn, late = singles.stores["a"], singles.stores["a"].txn, asyncio.Event()
-
-            async def delayed(if_: Any, then: Any, *rest: Any, **limits: Any) -> Any:
-                if Delete(WANTS + encode_name("x")) in then:
-                    await late.wait()
-                return await txn(if_, then, *rest, **limits)
-
-            store.txn = delayed  # type: ignore[method-assign]
+            late = next_write(singles.stores["a"], WANTS, "hangs", op=Delete)
             removing = asyncio.ensure_future(singles["a"].remove("x"))
             await turns()
             await singles.soon(singles["b"].remove("x"))
             again = await singles["b"].get(LEDGER)
             assert await singles.soon(again.call(Ledger.add, 1)) == 1
-            late.set()
+            late.end()
             await singles.soon(removing)
             await singles.clock.pass_time(1.0)
             assert await singles.soon(again.call(Ledger.add, 1)) == 2
@@ -220,8 +220,7 @@ class Stuck(Ledger):
 
 def test_a_singleton_whose_start_hangs_can_be_paused_and_removed() -> None:
     async def main() -> None:
-        async with Singles() as singles:
-            singles.nodes["a"].exports.export(Stuck)
+        async with Singles("abc", Stuck) as singles:
             await singles["a"].get(Name(Stuck, "x"))
             await singles.until(lambda: singles.fence("x") > 0)
             await singles["a"].pause("x")
@@ -236,34 +235,39 @@ def test_a_singleton_whose_start_hangs_can_be_paused_and_removed() -> None:
 class Failing(Ledger):
     """Its start fails after it has begun a task, which takes a while to end."""
 
-    beats: ClassVar[list[int]] = []
+    go: ClassVar[asyncio.Event]
+    working: ClassVar[bool]
 
     async def take_over(self, state: int | None) -> None:  # type: ignore[override]
-        self.work = asyncio.create_task(self.beat())
-        await self.gate.wait()
+        self.task = asyncio.create_task(self.work())
+        await self.go.wait()
         raise ValueError("as asked")
 
-    gate: ClassVar[asyncio.Event]
+    async def work(self) -> None:
+        Failing.working = True
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await sleep(self.node.runtime.clock, 0.5)
+            Failing.working = False
 
-    async def beat(self) -> None:
-        while True:
-            self.beats.append(self.fence)
-            await sleep(self._quorate_cell.kernel.clock, 0.1)
 
+@pytest.mark.parametrize("turns_later", range(3))
+def test_a_removed_singleton_whose_start_fails_is_over_before_its_ownership_is(turns_later: int) -> None:
+    """The start fails at about the moment when the owner hears of the removal."""
 
-def test_a_removed_singleton_whose_start_fails_is_over_before_its_ownership_is() -> None:
     async def main() -> None:
-        Failing.gate = asyncio.Event()
-        async with Singles("a") as singles:
-            singles.nodes["a"].exports.export(Failing)
-            await singles["a"].get(Name(Failing, "x"))
-            await singles.until(lambda: len(Failing.beats) > 2)
-            runner = singles["a"]._host.runners[encode_name("x")]
-            instance = runner.instance
-            assert instance is not None
-            runner.machine.wanted = False  # it has heard of the removal, but has not stopped the process yet
-            Failing.gate.set()
-            await singles.until(lambda: runner.instance is None)
-            assert instance.over
+        Failing.go, Failing.working = asyncio.Event(), False
+        async with Singles("ab", Failing) as singles:
+            await singles["a"].get(Name(Failing, "x"), pin=singles.full("a"))
+            await singles.until(lambda: Failing.working)
+            removing = asyncio.ensure_future(singles["b"].remove("x"))
+            while b"sw/" in records(singles):
+                await turns(1)
+            await turns(turns_later)
+            Failing.go.set()
+            await singles.until(lambda: not singles.fence("x"))
+            assert not Failing.working
+            await singles.soon(removing)
 
     run(main())

@@ -5,16 +5,21 @@ fail.
 import asyncio
 import logging
 from collections import Counter
-from typing import Any
 
 import pytest
 
-from quorate.consensus import Delete, NoQuorum
+from quorate.consensus import Delete
 from quorate.core import Busy, CallTimeout, EncodeError, MailboxFull, Ref
 from quorate.hashing import Ring
 from quorate.registry import DoesNotStart, Name, NotASingleton, Singleton, SingletonConflict
-from quorate.registry.records.keys import encode_name
-from tests.registry.support import Ledger, Singles
+from quorate.registry.records.keys import (
+    FAILURES,
+)
+from tests.registry.support import (
+    Ledger,
+    Singles,
+    next_write,
+)
 from tests.support import run, turns
 
 LEDGER = Name(Ledger, "billing/ledger")
@@ -221,7 +226,7 @@ def test_a_singleton_survives_that_its_class_is_renamed() -> None:
             singles.nodes["b"].export(New, formerly=[singles.nodes["a"].exports.name_of(Old)])
             renamed = await singles["b"].get(Name(New, "x"))
             assert await renamed.call(New.add, 1) == 6
-            await singles["b"].move("x", singles.full("b"))
+            await singles.soon(singles["b"].move("x", singles.full("b")))
             await singles.runs_on("x", "b")
             assert await renamed.call(New.add, 1) == 7
 
@@ -276,7 +281,7 @@ def test_callers_of_a_singleton_that_does_not_start_learn_why_and_are_served_onc
 
 
 def test_a_failed_start_is_forgotten_although_the_store_was_away_when_the_singleton_started() -> None:
-    class Broken(Singleton[int]):
+    class Broken(Ledger):
         mended = False
 
         def take_over(self, state: int | None) -> None:
@@ -285,29 +290,19 @@ def test_a_failed_start_is_forgotten_although_the_store_was_away_when_the_single
 
     async def main() -> None:
         async with Singles("a") as singles:
-            singles.nodes["a"].exports.export(Broken)
-            await singles["a"].get(Name(Broken, "x"))
-            await singles.until(lambda: singles["a"].status()[0].failed_starts == 1)
-            records = singles["a"]._host.runners[encode_name("x")].records
-            first = records.failure()
+            singles.exports.export(Broken)
+            ref = await singles["a"].get(Name(Broken, "x"))
             await singles.until(lambda: singles["a"].status()[0].failed_starts == 2)
-            assert first is not None
-            await records.forget_failure(first)
-            assert records.failure() is not None  # that is a later one
-            store = singles.stores["a"]
-            txn = store.txn
-
-            async def refused(if_: Any, then: Any, *args: Any, **kwargs: Any) -> Any:
-                if [type(op) for op in then] == [Delete]:
-                    store.txn = txn  # type: ignore[method-assign]
-                    raise NoQuorum("for a moment")
-                return await txn(if_, then, *args, **kwargs)
-
-            store.txn = refused  # type: ignore[method-assign]
+            late = next_write(singles.stores["a"], FAILURES, "is lost", op=Delete)
             Broken.mended = True
             await singles.until(lambda: singles["a"].status()[0].error is None)
+            Broken.mended = False
+            ref.cast(Broken.crash)
+            await singles.until(lambda: singles["a"].status()[0].error is not None)
+            await late.arrive()
+            assert await singles.stores["a"].range(FAILURES), "that is a later failure"
 
-    run(main())
+    run(main(), allow_unhandled=True)
 
 
 def test_a_singleton_that_never_starts_logs_one_traceback_and_then_ever_fewer_lines(

@@ -8,20 +8,11 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate.consensus import MemoryStore, OutcomeUnknown, TxnResult
-from quorate.core import ConfigError, Pid, QuorateError, TooLarge
+from quorate.core import ConfigError, QuorateError, TooLarge
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import Name, Parked, Singleton
-from quorate.registry.entities.singleton import state_types
-from quorate.registry.records.keys import CHECKPOINTS
-from quorate.registry.records.singleton_records import decode_checkpoint
-from quorate.registry.records.txn_groups import TxnGroups
-from quorate.registry.routing.messages import StateReceived, StateTransfer
-from quorate.registry.singletons import earlier_states, handoff
-from quorate.registry.singletons.instance import Instance
-from quorate.registry.singletons.owner_store import OwnerStore
-from quorate.registry.singletons.runner_base import RunnerBase
-from tests.registry.support import Cluster, Singles
+from quorate.registry.routing.messages import StateTransfer
+from tests.registry.support import Messages, Singles, shrink
 from tests.support import run
 
 
@@ -218,8 +209,7 @@ def test_a_state_that_fits_into_a_message_only_without_its_checkpoint_is_offered
 def test_a_state_that_is_too_large_to_move_stays_and_is_there_again_after_a_restart(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for module in (handoff, earlier_states):
-        monkeypatch.setattr(module, "STATE_BYTES", 2_000_000)
+    shrink(monkeypatch, state_bytes=2_000_000)
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -252,8 +242,7 @@ def test_a_state_that_is_too_large_to_move_stays_and_is_there_again_after_a_rest
 def test_owners_that_nobody_used_leave_nothing_in_the_way_of_a_state_that_could_not_move(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for module in (handoff, earlier_states):
-        monkeypatch.setattr(module, "STATE_BYTES", 2_000_000)
+    shrink(monkeypatch, state_bytes=2_000_000)
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -324,10 +313,8 @@ def test_a_state_of_more_parts_than_a_message_may_have_moves_too() -> None:
 
 
 def test_the_types_of_a_declared_state_are_exported_with_its_class() -> None:
-    assert set(state_types(Ledger)) == {Books, Currency}
-
     async def main() -> None:
-        async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:  # not Books
+        async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:  # neither Books nor Currency
             await sim.run_for(2)
             ref = await sim.node("n1").singletons.get(Name(Ledger, "ledger"), pin=sim.full("n2"))
             await ref.call(Ledger.post, 100)
@@ -604,65 +591,6 @@ def test_both_owners_have_the_checkpoint_in_common_whose_answer_came_too_late() 
     simulate(main)
 
 
-async def an_owner(cluster: Cluster) -> tuple[MemoryStore, OwnerStore, Instance]:
-    """The node `a` owns `ledger`, without a process."""
-    store, node = cluster.stores["a"], cluster.nodes["a"]
-    groups = TxnGroups(store, cluster.clock, asyncio.ensure_future)
-    records = OwnerStore(
-        store, groups, node.kernel.codec, b"ledger", Pid(node.name, 1, 1), lambda state: False
-    )
-    own, _ = await records.acquire(store.session.id, 0)
-    assert own is not None
-    return store, records, Instance(own)
-
-
-async def stored(cluster: Cluster) -> bytes:
-    """The checkpoint of `ledger`."""
-    item = await cluster.stores["a"].get(CHECKPOINTS + b"ledger")
-    assert item is not None
-    return decode_checkpoint(cluster.nodes["a"].kernel.codec, item).data
-
-
-def test_while_the_store_does_not_answer_only_one_checkpoint_is_in_doubt() -> None:
-    async def main() -> None:
-        async with Cluster("a") as cluster:
-            store, records, instance = await an_owner(cluster)
-
-            for data in (b"first", b"second"):
-                store.lose_next_reply()
-                saving = asyncio.ensure_future(records.save(instance, "ledger", data))
-                await cluster.clock.pass_time(30.0)
-                with pytest.raises(OutcomeUnknown):
-                    await saving
-                assert instance.in_doubt == await stored(cluster) == b"first"
-            await records.save(instance, "ledger", b"third")
-            assert instance.in_doubt is None
-            assert await stored(cluster) == b"third"
-
-    run(main())
-
-
-def test_a_late_copy_of_the_first_checkpoint_replaces_no_newer_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with Cluster("a") as cluster:
-            store, records, instance = await an_owner(cluster)
-            late: list[tuple[Any, ...]] = []
-
-            async def delayed(*request: Any, **options: object) -> TxnResult:
-                late.append(request)
-                raise OutcomeUnknown("it is still on its way")
-
-            with monkeypatch.context() as slow, pytest.raises(OutcomeUnknown):
-                slow.setattr(store, "txn", delayed)
-                await records.record_held(instance, b"first")
-            await records.save(instance, "ledger", b"second")
-            (request,) = late
-            await store.txn(*request)
-            assert await stored(cluster) == b"second"
-
-    run(main())
-
-
 class Merger(Ledger):
     async def reconcile(self, parked: Parked[Books]) -> None:  # type: ignore[override]  # it may be `async def`
         super().reconcile(parked)
@@ -700,18 +628,14 @@ def test_a_state_is_kept_when_a_move_is_called_off_and_the_singleton_does_not_ta
             ref = await singletons.get(Name(Ledger, "ledger"), pin=sim.full("n2"))
             await ref.call(Ledger.note, size)
             Ledger.fails_on.append(sim.full("n2"))
-            monkeypatch.setattr(handoff, "receive", refuse)
+            Messages(monkeypatch).hold(StateTransfer, times=1)
             await singletons.move("ledger", sim.full("n3"))
             while Ledger.fails_on:
                 await sim.run_for(0.01)
-            monkeypatch.undo()
             assert (await ref.within(20).call(Ledger.read))[1] == size
             await sim.run_for(5)
             assert [sim.node(short).singletons.parked() for short in sim.names] == [0, 0, 0]
             assert Ledger.offered == []
-
-    def refuse(runner: RunnerBase, transfer: StateTransfer) -> None:
-        runner.send(transfer.host, StateReceived(transfer.fence, transfer.attempt, 0))
 
     simulate(main)
 

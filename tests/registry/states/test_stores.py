@@ -12,6 +12,7 @@ import pytest
 
 from quorate import ConfigError, Fence, Name, Node, StaleFence, StateStore
 from quorate.registry import state_store
+from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.coordination import CoordinationStates
 from tests import servers
 from tests.core.links.support import free_port
@@ -43,7 +44,9 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
     if address is None:
         async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
             await node.ready()
-            yield CoordinationStates(node.store, node.singletons._host.groups)
+            yield CoordinationStates(
+                node.store, TxnGroups(node.store, node.runtime.clock, asyncio.ensure_future)
+            )
         return
     if address == "voters":
         with tempfile.TemporaryDirectory() as folder:
