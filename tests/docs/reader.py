@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 from tests.support import run
 
 from .pages import DOCS, FENCED

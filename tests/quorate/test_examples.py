@@ -15,7 +15,7 @@ from contextlib import ExitStack
 import pytest
 
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 
 EXAMPLES = pathlib.Path(__file__).parents[2] / "examples"
 LEDGER = EXAMPLES / "ledger.py"

@@ -11,7 +11,7 @@ import pytest
 from quorate.cli import main
 from quorate.cli.failures import DONE
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 
 from .node_in_thread import COOKIE
 from .test_serving import LEDGER, serving

@@ -22,7 +22,7 @@ from quorate.cli.node_command import Orders
 from quorate.cli.output import Events
 from quorate.core import RealEntropy, RealNetwork
 from quorate.core.runtime.real import RealClock
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 
 from .node_in_thread import COOKIE
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 SPEAKS = "9c7a5bea"

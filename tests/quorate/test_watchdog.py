@@ -14,8 +14,8 @@ import pytest
 from quorate import Node
 from quorate.core import RealEntropy, RealNetwork
 from quorate.core.runtime import watchdog_process
-from quorate.demo.ports import free_ports
 from quorate.watchdog import keeper
+from tests.ports import free_ports
 
 from .node_in_thread import COOKIE
 from .test_serving import serving

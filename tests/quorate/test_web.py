@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 from tests.support import run
 
 from .node_in_thread import COOKIE

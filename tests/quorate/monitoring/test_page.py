@@ -18,7 +18,7 @@ import pytest
 
 from quorate import cli
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
+from tests.ports import free_ports
 from tests.quorate.node_in_thread import COOKIE
 
 from .test_alerts import ALERTS, ROOT, needs_promtool

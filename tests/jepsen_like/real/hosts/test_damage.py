@@ -12,8 +12,8 @@ import pytest
 from quorate import LogCorrupt, Node
 from quorate.consensus import Put
 from quorate.core import RealEntropy, RealNetwork
-from quorate.demo.ports import free_ports
 from quorate.jepsen_like.real.hosts.damage import Harm, damage
+from tests.ports import free_ports
 
 HARMS: list[Harm] = ["flip", "cut", "lose", "tail"]
 FILES = {"log/1.log": bytes(5000), "log/2.log": bytes(1000), "end": bytes(10), "vote": bytes(8), "empty": b""}

@@ -1,4 +1,4 @@
-"""Finds free ports for the demo's nodes."""
+"""Finds free ports for the nodes of a test."""
 
 import asyncio
 
@@ -24,5 +24,5 @@ async def free_ports(network: Network, entropy: Entropy, count: int) -> list[int
         if len(found) == count:
             return found
     raise QuorateError(
-        f"the demo needs {count} free ports on 127.0.0.1 between {_FIRST} and {_LAST}, but found {len(found)}"
+        f"the test needs {count} free ports on 127.0.0.1 between {_FIRST} and {_LAST}, but found {len(found)}"
     )
