@@ -53,8 +53,9 @@ User = Callable[[Request], "str | Awaitable[str | None] | None"]
 
 
 class Page:
-    """See the module. `overview(scope)` is called for the first request that needs the cluster.
+    """The operator's page, as an ASGI application.
 
+    `overview(scope)` is called for the first request that needs the cluster.
     `user(request)` returns who is looking, or None to refuse the request.
     """
 

@@ -1,12 +1,11 @@
 """Describes processes, singletons and names as plain values, for the command line. Read only."""
 
-import asyncio
 import heapq
 import re
 from dataclasses import asdict
 from typing import Any
 
-from quorate.core import NoProcess, Pid, ProcessNode, safe_repr
+from quorate.core import NoProcess, Pid, ProcessNode, safe_repr, slices
 from quorate.members import Member
 from quorate.registry import Entry, Listed, Registry, Singletons, SingletonStatus
 
@@ -19,11 +18,10 @@ async def busiest(node: ProcessNode, limit: int = SHOWN) -> dict[str, Any]:
     """Return the number of processes, and the `limit` with the longest mailboxes, oldest first among equals."""
     pids = node.processes()
     ranked: list[tuple[int, Pid]] = []
-    for start in range(0, len(pids), _AT_A_TIME):
-        infos = [node.process_info(pid) for pid in pids[start : start + _AT_A_TIME]]
+    async for part in slices(pids, _AT_A_TIME):
+        infos = map(node.process_info, part)
         some = [(info.mailbox, info.pid) for info in infos if info is not None]
         ranked = heapq.nsmallest(limit, ranked + some, key=lambda one: (-one[0], one[1]))
-        await asyncio.sleep(0)
     shown = [_summary(node, pid) for _, pid in ranked]
     return {"processes": len(pids), "shown": [one for one in shown if one is not None]}
 

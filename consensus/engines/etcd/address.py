@@ -27,7 +27,7 @@ KEYS, RECORDS = b"keys/", b"cluster/"
 
 @dataclass(frozen=True, slots=True)
 class EtcdAddress:
-    """See the module. `members` are `host:port`; `ca`, `cert` and `key` are paths of PEM files, or None."""
+    """A parsed address. `members` are `host:port`; `ca`, `cert` and `key` are paths of PEM files, or None."""
 
     members: tuple[str, ...]
     prefix: bytes

@@ -73,7 +73,7 @@ class Compacted(StoreError):
 
 
 class Connection:
-    """See the module. A reply is late after `attempt_s`. Requests begin with member number `first`."""
+    """One node's requests to etcd. A reply is late after `attempt_s`. Requests begin with member number `first`."""
 
     def __init__(self, address: EtcdAddress, clock: Clock, attempt_s: float, first: int = 0) -> None:
         self._address = address

@@ -40,7 +40,7 @@ class _Part:
 
 
 class Groups:
-    """See the module. `start` runs a coroutine as a task."""
+    """The transactions that wait to be sent together. `start` runs a coroutine as a task."""
 
     def __init__(
         self, connection: Connection, clock: Clock, start: Callable[[Coroutine[Any, Any, None]], object]

@@ -21,7 +21,7 @@ from quorate.consensus.errors import OutcomeUnknown, StoreError
 from quorate.consensus.state.keyspace import KeySpace, successor
 from quorate.consensus.store import Event, KeyRange, KeyValue
 from quorate.consensus.watches import differences
-from quorate.core import Clock, sleep, timeout
+from quorate.core import Clock, sleep, slices, timeout
 
 from .address import KEYS, RECORDS
 from .connection import ORIGIN, PAUSE_S, Compacted, Connection
@@ -38,7 +38,7 @@ DELETE: Final = 1  # the type of an event
 
 
 class Mirror:
-    """See the module. It owns `keys`, the users' keys, and `records`, those of the store itself.
+    """The copy. It owns `keys`, the users' keys, and `records`, those of the store itself.
 
     A watch may be silent for `silence_s`. `changed(records, keys)` is called with events, after both were brought up to date:
     some at a time, those of records first.
@@ -212,16 +212,14 @@ class Mirror:
             if written is not None and written.value != b"%d" % self._connection.origin:
                 self._connection.went_back("the fences were raised while this node was running")
         self._changed(_applied(self.records, records), ())
-        for start in range(0, len(keys), SLICE):
-            events = _applied(self.keys, keys[start : start + SLICE])
+        async for some in slices(keys, SLICE):
+            events = _applied(self.keys, some)
             self._counts.subtract(event.before.session for event in events if event.before is not None)
             self._counts.update(event.now.session for event in events if event.now is not None)
             for session in {event.before.session for event in events if event.before is not None}:
                 if not self._counts[session]:
                     del self._counts[session]
             self._changed((), events)
-            if start + SLICE < len(keys):
-                await asyncio.sleep(0)
 
     def _reach(self, revision: int) -> None:
         self.revision = max(self.revision, revision)
@@ -235,9 +233,8 @@ async def _difference(
 ) -> list[Event]:
     """The events that lead from the copy to a list, found in many turns of the loop."""
     after: dict[bytes, KeyValue] = {}
-    for start in range(0, len(listed), PAGE):
-        after.update((item.key, item) for item in listed[start : start + PAGE])
-        await asyncio.sleep(0)
+    async for items in slices(listed, PAGE):
+        after.update((item.key, item) for item in items)
     events: list[Event] = []
     for some in differences(before, after, revision):
         events += some

@@ -48,7 +48,7 @@ ALIVE: Final = b"alive"  # a sign without a mark
 
 
 class Sessions:
-    """See the module. `node` is the name of this node."""
+    """Opens, renews and ends sessions. `node` is the name of this node."""
 
     def __init__(
         self, connection: Connection, mirror: Mirror, clock: Clock, prefix: bytes, node: str

@@ -7,11 +7,10 @@ sessions of dead ones (`sessions.py`). Transactions are carried out once (`trans
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext
-from contextvars import Context
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from aetcd import rpc
@@ -45,7 +44,7 @@ from quorate.consensus.store import (
     Watch,
 )
 from quorate.consensus.watches import Freshness, Subscribers, Watches
-from quorate.core import Clock, Entropy, Timer, timeout
+from quorate.core import BackgroundTasks, Clock, Entropy, Timer, timeout
 
 from .address import KEYS, RECORDS, EtcdAddress
 from .connection import Connection
@@ -63,7 +62,7 @@ LEADER: Final = b"leader"  # a record
 
 
 class EtcdStore:
-    """See the module."""
+    """One node's `Store` on an etcd cluster."""
 
     def __init__(
         self, *, holder: Holder, address: EtcdAddress, clock: Clock, entropy: Entropy, timing: Timing
@@ -83,7 +82,7 @@ class EtcdStore:
         self._prefix = address.prefix
         self._clock = clock
         self._timing = timing
-        self._loop = asyncio.get_running_loop()
+        self._tasks = BackgroundTasks(asyncio.get_running_loop())
         self._watches = Watches()
         self._leader_subscribers = Subscribers()
         self._failure_subscribers = Subscribers()
@@ -94,7 +93,7 @@ class EtcdStore:
         self._mirror = Mirror(
             self._connection, clock, address.prefix, timing.session_ttl_s / 2, self._changed
         )
-        self._groups = Groups(self._connection, clock, self._start)
+        self._groups = Groups(self._connection, clock, self._tasks.start)
         self._transactions = Transactions(self._connection, self._mirror, address.prefix, self._groups)
         self._sessions = Sessions(self._connection, self._mirror, clock, address.prefix, holder.name)
         self._leader: str | None = None
@@ -102,7 +101,6 @@ class EtcdStore:
         self._steps_down = False  # until another node leads, or there is none
         self._turns = asyncio.Semaphore(CALLERS)
         self._keepalives = 0
-        self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._electing = False
         self._stopped = False
         self._failure: StoreStopped | None = None
@@ -116,7 +114,7 @@ class EtcdStore:
             keep_alive=self._keep_alive,
             exists=self._sessions.exists,
         )
-        self._start(self._follow())
+        self._tasks.start(self._follow())
         self._tick()
 
     # The port
@@ -268,9 +266,7 @@ class EtcdStore:
         if self._timer is not None:
             self._timer.cancel()
         self._groups.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
         self._keeper.stopped()
         await self._connection.close()
 
@@ -370,9 +366,9 @@ class EtcdStore:
             and self.session.valid()
         ):
             self._electing = True
-            self._start(self._elect())
+            self._tasks.start(self._elect())
         for session, revision in self._sessions.silent(now):
-            self._start(self._end(session, revision))
+            self._tasks.start(self._end(session, revision))
 
     async def _elect(self) -> None:
         """Become the leader, unless another node is faster."""
@@ -401,7 +397,7 @@ class EtcdStore:
 
     def _keep_alive(self, session: int) -> int:
         self._keepalives += 1
-        self._start(self._renew(self._keepalives, session, self._clock.monotonic()))
+        self._tasks.start(self._renew(self._keepalives, session, self._clock.monotonic()))
         return self._keepalives
 
     async def _renew(self, number: int, session: int, sent_at: float) -> None:
@@ -422,13 +418,3 @@ class EtcdStore:
             await self._sessions.end(session, revision, self._deadline(None))
         except StoreError as error:
             log.debug("session %d was not ended yet: %s", session, error)
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._loop.create_task(work, context=Context())
-        self._tasks[task] = None
-        task.add_done_callback(self._done)
-
-    def _done(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.pop(task, None)
-        if not task.cancelled() and task.exception() is not None:
-            log.error("bug in quorate: the etcd engine failed", exc_info=task.exception())

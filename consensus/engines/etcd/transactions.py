@@ -91,7 +91,7 @@ class _Receipt:
 
 
 class Transactions:
-    """See the module."""
+    """Sends this node's transactions, and reads their receipts."""
 
     def __init__(self, connection: Connection, mirror: Mirror, prefix: bytes, groups: Groups) -> None:
         self._connection = connection

@@ -53,7 +53,7 @@ ROLES = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
 class PySyncObjCore(Core):
-    """See the module's docstring. Raises `ConfigError` if PySyncObj is missing or has another version."""
+    """PySyncObj in the place of our Raft core. Raises `ConfigError` if PySyncObj is missing or has another version."""
 
     engine = "pysyncobj"
     changes_voters = False

@@ -60,7 +60,7 @@ class JournalFace:
             self._journal.overwrite(EntryBatch(index, (TermRun(term, 1),), [data]), index)
 
     def deleteEntriesFrom(self, position: int) -> None:
-        """See the module's docstring."""
+        """Ignored, because the message may be an old one. `add` replaces the entries that differ."""
 
     def getRaftCommitIndex(self) -> int:
         return self._journal.commit_index

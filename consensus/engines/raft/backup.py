@@ -157,7 +157,7 @@ def with_keys(contents: Contents, items: Sequence[KeyValue]) -> Contents:
 
 
 def later_revision(revision: int, now_ms: int) -> int:
-    """Where the revisions of a copy begin. `now_ms` is the wall clock. See the module."""
+    """Where the revisions of a copy begin. `now_ms` is the wall clock."""
     return now_ms * 1000 if revision < now_ms * 1000 else revision + REVISION_GAP  # the clock was set back
 
 

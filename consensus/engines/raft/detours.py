@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from quorate.consensus.engines.client.protocol import ID_BYTES, Linked, Message, Relayed, encode
 from quorate.consensus.transport import StoreChannel, Transport
+from quorate.core import backoff_s
 
 PATIENCE = 3  # intervals without a message by way of a replica, before others are tried
 MAX_DELAY = 8  # intervals between two searches for a detour to the same replica
@@ -35,8 +36,8 @@ class Detours:
         self._cluster_id = cluster_id
         self._interval_s = interval_s
         self._detours: dict[str, _Detour] = {}  # by replica without a link
-        # By replica without a link: when to look for a detour, or to check it, and the delay after that.
-        self._next: dict[str, tuple[float, float]] = {}
+        # By replica without a link: when to look for a detour, or to check it, and how often that was in vain.
+        self._next: dict[str, tuple[float, int]] = {}
 
     def send(self, peer: str, channel: StoreChannel, payload: bytes) -> bool:
         """See the port. Returns True if the message was sent to the replica that is to pass it on."""
@@ -73,16 +74,16 @@ class Detours:
         away = sorted(set(replicas) - linked - {self._name})
         self._next = {peer: self._next[peer] for peer in away if peer in self._next}
         for peer in away:
-            at, delay_s = self._next.get(peer, (now, self._interval_s))
+            at, in_vain = self._next.get(peer, (now, 0))
             if now < at:
                 continue
             known = self._detours.get(peer)
             for relay in [known.relay] if known else sorted(linked.intersection(replicas)):
                 self._say(relay, Relayed(1, self._name, peer, StoreChannel.STORE, b""))
             if known:
-                self._next[peer] = now + self._interval_s, self._interval_s
+                self._next[peer] = now + self._interval_s, 0
             else:  # it may be dead
-                self._next[peer] = now + delay_s, min(2 * delay_s, MAX_DELAY * self._interval_s)
+                self._next[peer] = now + backoff_s(in_vain, 1, MAX_DELAY) * self._interval_s, in_vain + 1
         return lost
 
     def arrived(self, relay: str, message: Relayed, now: float) -> None:

@@ -46,7 +46,7 @@ from quorate.consensus.storage import RaftStorage
 from quorate.consensus.storage.stats import LogStats, SyncTimes
 from quorate.consensus.store import Event
 from quorate.consensus.transport import seal, unseal
-from quorate.core import Clock, DecodeError, Timer
+from quorate.core import BackgroundTasks, Clock, DecodeError, Timer
 
 from .read_index import ReadIndexes
 
@@ -138,7 +138,7 @@ class Replica:
         self._armed_at = 0.0
         # The commit index, and the last tick at which no entry had waited behind it.
         self._committed = -1, 0.0
-        self._tasks: dict[asyncio.Task[None], None] = {}  # in the order in which they began
+        self._tasks = BackgroundTasks(self._loop)
         self._stopped: StoreError | None = None
         self._contradicted_since: tuple[int, float] | None = None  # the term, and the time
         self._wake()
@@ -260,8 +260,7 @@ class Replica:
         """Stop in the middle of everything, as a killed process does."""
         self._stop(StoreStopped("the store was abandoned"))
         self._storage.abandon()
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def fail(self, error: Exception) -> None:
         """Stop immediately, so that nothing that depends on the failure is sent."""
@@ -289,10 +288,7 @@ class Replica:
     async def close(self) -> None:
         """Stop, with everything that was written on disk. A replica that has failed must be closed, too."""
         self._stop(StoreStopped("the store was closed; nothing happened"))
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.close()
         await self._storage.close()
 
     def _step(self, peer: str, message: Message) -> None:
@@ -567,9 +563,7 @@ class Replica:
             except Exception as error:  # noqa: BLE001 -- any error stops the replica: see the module docstring
                 self.fail(error)
 
-        task = self._loop.create_task(guarded())
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        self._tasks.start(guarded())
 
     def _stop(self, reason: StoreError) -> None:
         if self._stopped is not None:

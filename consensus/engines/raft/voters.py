@@ -347,7 +347,7 @@ class VoterAdmission:
     # Founding a cluster
 
     def _maybe_bootstrap(self, now: float) -> None:
-        """Found the cluster if this node is the first founder and no other has a log. See the module docstring."""
+        """Found the cluster if this node is the first founder and no other has a log."""
         if self._founders[:1] != (self._name,) or self._begun():
             self._proposal = b""
             return

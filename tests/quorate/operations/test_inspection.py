@@ -50,6 +50,7 @@ def test_the_processes_with_the_longest_mailboxes_come_first(play: Play) -> None
         for pid, count in zip(pids, (0, 2, 9, 2, 0), strict=True):
             for _ in range(count):
                 node.send(pid, "no int")
+        await asyncio.sleep(0)  # the processes begin to run
         found = await inspection.busiest(node, 4)
         assert found["processes"] == 5
         assert [(one["pid"], one["mailbox"]) for one in found["shown"]] == [

@@ -355,10 +355,10 @@ def test_a_copy_that_etcd_can_no_longer_bring_up_to_date_step_by_step_is_told_th
                 return await follow()
 
             vars(other._mirror)["_follow"] = later
-            (following,) = [task for task in other._tasks if "._follow()" in repr(task)]
+            (following,) = [task for task in other._tasks._tasks if "._follow()" in repr(task)]
             following.cancel()
             await asyncio.wait([following])
-            other._start(other._follow())
+            other._tasks.start(other._follow())
             await listed.wait()
             for number in range(3):
                 await store.txn([], [Put(b"changed", b"%d" % number)])
