@@ -82,7 +82,7 @@ class EtcdCluster(Cluster):
         own._keeper.session.unsubscribe_all()
         assert own._timer is not None
         own._timer.cancel()
-        for task in (tasks := list(own._tasks)):
+        for task in (tasks := list(own._tasks._tasks)):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await own._connection.close()
