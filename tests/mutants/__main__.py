@@ -19,9 +19,10 @@ from queue import SimpleQueue
 from .mutant import Group, Mutant
 from .processes import PROCESSES
 from .raft import RAFT
+from .registry import REGISTRY
 from .trial import Trial
 
-GROUPS = (RAFT, PROCESSES)
+GROUPS = (RAFT, PROCESSES, REGISTRY)
 JOBS_LIMIT = 8  # of them at a time, unless told otherwise
 
 

@@ -22,13 +22,17 @@ class Mutant:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Mutants of the files in `folder`. `last` are the stems of test files that say least about what is wrong, or take long."""
+    """Mutants of the files in `folder`. `last` are the stems of test files that say least about what is wrong, or take long.
+
+    With `only_first`, no other test is tried, because all together exceed the time limit, which would count as a catch.
+    """
 
     name: str
     folder: str
     tests: str
     last: tuple[str, ...]
     mutants: tuple[Mutant, ...]
+    only_first: bool = False
 
     def path_of(self, root: Path, mutant: Mutant) -> Path:
         return root / self.folder / mutant.file

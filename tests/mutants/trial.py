@@ -39,7 +39,7 @@ class Trial:
         original = group.apply(self._copy, mutant)
         try:
             found = self._run([group.first_of(mutant)])
-            if found is None:
+            if found is None and not group.only_first:
                 found = self._run(group.all_tests(self._copy))
                 found = None if found is None else f"{found}, and not {mutant.first}"
             return found

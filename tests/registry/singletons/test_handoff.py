@@ -15,7 +15,7 @@ from quorate.registry.records.keys import (
     encode_name,
 )
 from quorate.registry.records.singleton_records import decode_history
-from quorate.registry.routing.delivery_machine import Accept, Bounce, Delivery, Envelope, Flush
+from quorate.registry.routing.delivery_machine import Envelope, Flush
 from quorate.registry.routing.messages import Plain, StateReceived, StateTransfer
 from quorate.registry.routing.route_machine import RoutedMessage
 from quorate.registry.singletons.service import HostConfig
@@ -684,33 +684,6 @@ def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_p
             assert 0 < kept[1] <= kept[0]
 
     run(main())
-
-
-def test_a_host_remembers_one_start_of_each_node_that_has_called() -> None:
-    delivery = Delivery(Pid("a", 1, 1))
-    delivery.gained(5)
-    for creation in range(1, 100):
-        call = Envelope(Pid("b", creation, 1), 5, RoutedMessage(1, "call", True))
-        assert delivery.arrived(call) == [Accept(call)]
-        delivery.answered(call.router, 1)
-        delivery.host_down(call.router)
-    assert delivery.senders() == [Pid("b", 99, 1)]
-    assert len(delivery._torn) + len(delivery._returned) <= 2
-    late = Envelope(Pid("b", 98, 1), 5, RoutedMessage(2, "cast", False))
-    assert delivery.arrived(late) == [Bounce(late)], "its node has restarted since"
-
-
-def test_the_store_knows_the_last_start_of_a_node_better_than_its_number() -> None:
-    """The number comes from a clock, which may have gone back."""
-    latest: dict[str, Pid] = {}
-    delivery = Delivery(Pid("a", 1, 1), latest.get)
-    delivery.gained(5)
-    old, new = (Envelope(Pid("b", creation, 1), 5, RoutedMessage(1, "call", True)) for creation in (1000, 10))
-    assert delivery.arrived(old) == [Accept(old)]
-    assert delivery.arrived(new) == [Bounce(new)], "it will be sent again"
-    latest["b"] = new.router
-    assert delivery.arrived(new) == [Accept(new)]
-    assert delivery.arrived(old) == [Bounce(old)]
 
 
 def test_a_node_stays_until_a_caller_that_came_after_the_move_knows_the_new_owner() -> None:

@@ -415,3 +415,44 @@ def test_failures_are_retried_after_growing_delays() -> None:
         now += effects[-1].delay_s
         effects = machine.woken(now)
     assert [round(delay, 3) for delay in delays] == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 5.0]
+
+
+def owner_since(fence: int) -> tuple[Ownership, OwnerRecord]:
+    """The machine of a host whose process runs in the session 7."""
+    machine, own = Ownership(host_of(0)), OwnerRecord("n0", 1, host_of(0), fence=fence, session=7)
+    machine.session_opened(7, 0.0)
+    assert machine.owner_changed(own, fence, 0.0) == [o.Start(own)]
+    machine.process_started(fence, 0.0)
+    return machine, own
+
+
+def test_no_process_starts_under_the_record_of_an_earlier_session() -> None:
+    machine = Ownership(host_of(0))
+    machine.session_opened(8, 0.0)
+    assert machine.owner_changed(OwnerRecord("n0", 1, host_of(0), fence=2, session=7), 2, 0.0) == []
+
+
+def test_no_second_process_starts_under_a_fence_whose_release_was_refused() -> None:
+    machine, own = owner_since(2)
+    release = machine.exited(2, 0.0)[-1]
+    assert isinstance(release, o.Release)
+    assert [type(effect) for effect in machine.released(release.op, own, 3, 0.0)] == [o.Release]
+
+
+def test_the_confirmation_of_an_earlier_attempt_commits_no_move() -> None:
+    """The target has the state of that attempt, and the singleton has gone on since."""
+    machine, _ = owner_since(2)
+    assert machine.assigned(Target("n1", host_of(1)), 3, 0.0) == [o.HandOver(2, 1)]
+    machine.handed_over(2, 1, 0.0)
+    machine.prepare_failed(2, 1, 0.0)
+    assert machine.woken(10.0) == [o.HandOver(2, 2)]
+    assert machine.prepared(2, 1, 9, 10.0) == []
+
+
+def test_a_state_is_parked_if_the_next_owner_did_not_get_it_by_the_move() -> None:
+    machine, _ = owner_since(2)
+    machine.assigned(Target("n1", host_of(1)), 3, 0.0)
+    machine.handed_over(2, 1, 0.0)
+    machine.prepared(2, 1, 9, 0.0)
+    acquired = OwnerRecord("n2", 1, host_of(2), fence=5, session=8)
+    assert machine.owner_changed(acquired, 5, 0.0) == [o.Park(2, True)]
