@@ -218,6 +218,20 @@ async def test_a_state_too_large_for_a_checkpoint_moves_only_with_an_owner_of_it
     await assert_kept(stage, neighbours, [FIRST, SECOND])
 
 
+class Stubborn(Probe):
+    def hand_over(self):
+        raise OSError("the tool has failed")
+
+
+@on_stage(Stubborn)
+async def test_if_hand_over_raises_the_next_owner_goes_on_from_the_checkpoint(stage):
+    await stage.tell("save", "a")
+    await stage.tell("note", "b")
+    await stage.pin(SECOND)
+    await stage.until_on(SECOND)
+    assert await stage.ask("read") == stage.all_are(["a"])
+
+
 # -- a parked state arrives ------------------------------------------------------------------------------------------
 
 

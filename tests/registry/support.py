@@ -39,7 +39,6 @@ from quorate.core import (
     Peer,
     Pid,
     ProcessNode,
-    Ref,
     Runtime,
     WhenFull,
     pack,
@@ -403,15 +402,8 @@ class Ledger(Singleton[int]):
     def own_pid(self) -> Pid:
         return self.pid
 
-    def own_ref(self) -> Ref[Any]:
-        return Ref.of(self)
-
     def where(self) -> tuple[str, int]:
         return self.pid.node[0], self.fence
-
-    def answer_later(self) -> Any:
-        self.log.append((self.name, self.fence, "later"))
-        return self.caller().later()
 
     @reentrant
     async def news(self) -> None:

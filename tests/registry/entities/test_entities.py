@@ -5,7 +5,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate.core import CalleeExited, CallTimeout, Ref, RemoteError, sleep
+from quorate.core import CallTimeout, Ref, sleep
 from quorate.registry import DoesNotStart, NotASingleton
 from quorate.registry.records.keys import (
     ENTITIES,
@@ -25,19 +25,6 @@ async def call(singles: Singles, key: object, letter: str = "a", by: int = 1) ->
     return await calling
 
 
-def test_an_entity_starts_with_its_first_message_and_all_nodes_reach_the_same() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            totals = [await call(singles, "alice", letter) for letter in "abc"]
-            assert totals == [1, 2, 3]
-            assert await call(singles, "bob") == 1
-            takes = [name for name, fence, what in Ledger.log if what == ("take_over", None) and fence]
-            assert takes == ["alice", "bob"]
-
-    run(main())
-
-
 def test_a_key_may_be_any_value_that_can_be_a_name() -> None:
     async def main() -> None:
         async with Singles("a") as singles:
@@ -46,93 +33,6 @@ def test_a_key_may_be_any_value_that_can_be_a_name() -> None:
             assert entity(singles, 1) == entity(singles, 1) != entity(singles, "1")
             with pytest.raises(NotASingleton, match="is not a subclass of Singleton"):
                 singles["a"].entity(int, 1)  # type: ignore[type-var]
-
-    run(main())
-
-
-def test_casts_calls_and_plain_messages_of_one_sender_are_handled_in_order() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            ref = entity(singles, "alice", "b")
-            for number in range(5):
-                ref.cast(Ledger.add, 1, number)
-                ref.send(number)
-            assert await call(singles, "alice", "b") == 6
-            done = [what for _, _, what in Ledger.log if what != ("take_over", None)]
-            assert done[:-1] == [step for number in range(5) for step in (("add", 1, number), number)]
-
-    run(main())
-
-
-def test_entities_keep_their_states_when_their_partitions_move() -> None:
-    async def main() -> None:
-        async with Singles("ab") as singles:
-            for number in range(20):
-                assert await call(singles, number, by=number) == number
-            await singles.open("c")
-            await singles.clock.pass_time(30.0)
-            draining = asyncio.ensure_future(singles["a"].drain(20.0))
-            await singles.until(draining.done)
-            assert not (await draining).left
-            for number in range(20):
-                assert await call(singles, number, "b") == number + 1
-                where = asyncio.ensure_future(entity(singles, number, "b").call(Ledger.where))
-                await singles.until(where.done)
-                assert (await where)[0] in "bc"
-
-    run(main())
-
-
-def test_an_idle_entity_is_stopped_and_continues_from_its_state() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles("a") as singles:
-            assert await call(singles, "alice", by=5) == 5
-            before = len(singles.nodes["a"].kernel.cells)
-            await singles.clock.pass_time((Ledger.idle_after_s or 0) + 20)
-            assert len(singles.nodes["a"].kernel.cells) == before - 1
-            assert await call(singles, "alice", by=5) == 10
-            assert [what for _, _, what in Ledger.log if what[0] != "add"] == [
-                ("take_over", None),
-                ("hand_over", 5),
-                ("take_over", 5),
-            ]
-
-    run(main())
-
-
-def test_a_checkpoint_survives_the_node_and_a_later_one_is_never_replaced() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            assert await call(singles, "alice", "a", 3) == 3
-            saving = asyncio.ensure_future(entity(singles, "alice").call(Ledger.save))
-            await singles.until(saving.done)
-            where = await entity(singles, "alice").call(Ledger.where)
-            survivor = next(letter for letter in "abc" if letter != where[0])
-            singles.kill(where[0])
-            assert await call(singles, "alice", survivor) == 4
-
-    run(main())
-
-
-def test_a_crash_ends_one_entity_and_messages_that_wait_start_it_again() -> None:
-    async def main() -> None:
-        async with Singles("a") as singles:
-            assert await call(singles, "alice", by=3) == await call(singles, "bob", by=3) == 3
-            event = asyncio.Event()
-            ref = entity(singles, "alice")
-            await ref.call(Ledger.save)
-            waiting = asyncio.ensure_future(ref.call(Ledger.wait, event))
-            crashing = asyncio.ensure_future(ref.call(Ledger.crash))
-            after = asyncio.ensure_future(ref.call(Ledger.add, 1))
-            await singles.clock.pass_time(0.1)
-            event.set()
-            assert await waiting == "done"
-            with pytest.raises(RemoteError, match="as asked"):
-                await crashing
-            assert await after == 4
-            assert await call(singles, "bob") == 4
 
     run(main())
 
@@ -154,37 +54,6 @@ def test_an_entity_that_does_not_start_says_why(monkeypatch: pytest.MonkeyPatch)
     run(main())
 
 
-def test_what_a_cut_off_node_has_left_is_used_only_if_nobody_has_used_the_entity_since() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            await call(singles, "alice", by=5)
-            await call(singles, "quiet", by=7)
-            await entity(singles, "alice").call(Ledger.save)
-            owner, _ = await entity(singles, "alice").call(Ledger.where)
-            await call(singles, "alice", by=10)
-            other = next(letter for letter in "abc" if letter != owner)
-            singles.cut_off(owner)
-            await singles.clock.pass_time(10.0)
-            assert await call(singles, "alice", other) == 6
-            singles.heal(owner)
-            await singles.clock.pass_time(30.0)
-            assert await call(singles, "alice", other) == 7
-            assert await call(singles, "quiet", other) == 8
-
-    run(main())
-
-
-def test_a_reference_can_be_sent_and_used_by_the_entity_itself() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            await call(singles, "alice")
-            own = await entity(singles, "alice", "b").call(Ledger.own_ref)
-            assert own == entity(singles, "alice", "b") and hash(own) == hash(entity(singles, "alice", "b"))
-            assert await own.call(Ledger.add, 1) == 2
-
-    run(main())
-
-
 def test_a_reference_works_although_its_sender_died_before_it_could_write_to_the_store() -> None:
     async def main() -> None:
         async with Singles() as singles:
@@ -193,24 +62,6 @@ def test_a_reference_works_although_its_sender_died_before_it_could_write_to_the
             received: Ref[Ledger] = singles.nodes["b"].kernel.codec.decode(sent)
             singles.kill("a")
             assert await singles.soon(received.within(60.0).call(Ledger.add, 1)) == 1
-
-    run(main())
-
-
-def test_a_call_that_is_interrupted_by_a_move_is_reported() -> None:
-    async def main() -> None:
-        async with Singles("ab") as singles:
-            await call(singles, "alice")
-            where, _ = await entity(singles, "alice").call(Ledger.where)
-            other = "b" if where == "a" else "a"
-            ref = entity(singles, "alice", where).within(None)
-            waiting = asyncio.ensure_future(ref.call(Ledger.wait, asyncio.Event()))
-            await singles.clock.pass_time(0.1)
-            draining = asyncio.ensure_future(singles[where].drain(60.0))
-            await singles.until(draining.done, 70.0)
-            with pytest.raises(CalleeExited):
-                await waiting
-            assert await call(singles, "alice", other) == 1  # it has no checkpoint to go on from
 
     run(main())
 

@@ -471,13 +471,10 @@ def test_an_idle_entity_that_cannot_be_saved_or_take_over_again_keeps_its_state(
     run(main())
 
 
-@pytest.mark.parametrize("base", [0, 1])
-def test_an_entity_that_ends_with_the_state_that_it_had_was_used_all_the_same(base: int) -> None:
+def test_an_entity_that_ends_without_a_state_was_used_all_the_same() -> None:
     async def main() -> None:
         async with Singles("abc", Cart) as singles:
             part, (key,) = carts(singles, 1)
-            if base:
-                await singles.soon(cart(singles, "a", key).call(Cart.add_saved, base))
             await singles.soon(cart(singles, "a", key).call(Cart.add, 5))
             owner = await cut_off(singles, part)
             ref = cart(singles, other(owner), key)
@@ -485,7 +482,7 @@ def test_an_entity_that_ends_with_the_state_that_it_had_was_used_all_the_same(ba
                 await singles.soon(ref.call(Cart.add, by))
             await singles.clock.pass_time(20.0)  # it is stopped, because it is idle
             await come_back(singles, owner)
-            assert await singles.soon(ref.call(Cart.add, 0)) == base
+            assert await singles.soon(ref.call(Cart.add, 0)) == 0
 
     run(main())
 

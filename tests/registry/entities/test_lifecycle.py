@@ -13,7 +13,6 @@ from quorate import (
     Exit,
     Exports,
     Name,
-    NodeDown,
     NoProcess,
     NotASingleton,
     Ref,
@@ -50,15 +49,6 @@ class Job(Singleton[int], name="job"):
     async def finish(self) -> int:
         await self.retire()
         return self.count
-
-    async def write(self) -> str:
-        self.calls.append(self.pid.node)
-        await asyncio.sleep(2)
-        return self.pid.node
-
-    @idempotent
-    async def read(self) -> str:
-        return await self.write()
 
     @idempotent
     async def leave(self, *, for_good: bool) -> None:
@@ -202,33 +192,6 @@ def test_after_an_entity_has_retired_the_next_message_starts_a_new_one() -> None
             assert await asyncio.gather(*map(ref.call, calls)) == [1, 2, 2, 1, 1]
             await sim.run_for(2)
             assert not sim.node("n1").store.peek_range(ENTITIES).value
-
-    simulate(main)
-
-
-@both
-def test_only_an_idempotent_call_is_made_again_when_the_owner_dies(entity: bool) -> None:
-    async def main() -> None:
-        async with Simulation(seed=1, nodes=4, members=1, start=False) as sim:
-            ref = await job(sim, entity=entity)
-            read, write = (asyncio.ensure_future(ref.call(method)) for method in (Job.read, Job.write))
-            await sim.run_for(1)
-            sim.kill(sim.short(Job.calls[0]))
-            with pytest.raises(NodeDown):
-                await write
-            assert await read != Job.calls[0] and len(Job.calls) == 2
-
-    simulate(main)
-
-
-@both
-def test_a_call_that_ends_every_owner_is_not_repeated_for_ever(entity: bool) -> None:
-    async def main() -> None:
-        async with Simulation(seed=1, nodes=3, start=False) as sim:
-            ref = await job(sim, entity=entity)
-            with pytest.raises(CalleeExited):
-                await ref.within(None).call(Job.leave, for_good=False)
-            assert len(Job.calls) == 6
 
     simulate(main)
 

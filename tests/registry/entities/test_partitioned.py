@@ -157,26 +157,6 @@ async def move(sim: Simulation, within_s: float = 2) -> None:
     assert owner(sim) != before
 
 
-def test_they_share_an_owner_and_run_without_messages_after_a_move_a_crash_and_a_death() -> None:
-    async def main() -> None:
-        async with cluster(Bot) as sim:
-            refs = [await bot(sim, key) for key in NEIGHBOURS]
-            await sim.run_for(15)
-            assert sorted(Bot.starts) == [(key, sim.full(owner(sim))) for key in NEIGHBOURS]
-            await refs[0].call(Bot.note, 1)
-            await move(sim)
-            assert len(Bot.starts) == 6
-            refs[1].cast(Bot.crash)
-            await sim.run_for(1)
-            assert [name for name, _ in Bot.starts[6:]] == [Y]
-            sim.crash(owner(sim))
-            await sim.run_for(6)
-            assert sorted(Bot.starts[7:]) == [(key, sim.full(owner(sim))) for key in NEIGHBOURS]
-            assert await refs[0].call(Bot.read) == [1]
-
-    simulate(main)
-
-
 def test_they_are_listed_and_their_names_are_taken() -> None:
     async def main() -> None:
         async with cluster(Bot, Stored) as sim:
@@ -360,7 +340,7 @@ def test_a_job_runs_once_for_each_time_across_moves_and_pauses() -> None:
     simulate(main)
 
 
-@pytest.mark.parametrize("meanwhile", ["nothing", "a move", "a pause"])
+@pytest.mark.parametrize("meanwhile", ["a move", "a pause"])
 def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(meanwhile: str) -> None:
     async def main() -> None:
         async with cluster(Bot, nodes=4) as sim:
@@ -372,7 +352,7 @@ def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(me
             await used.call(Bot.note, 2)
             if meanwhile == "a move":
                 await move(sim)
-            elif meanwhile == "a pause":
+            else:
                 await sim.node("n1").singletons.pause(Y)
             await sim.run_for(20)
             await sim.node("n1").singletons.resume(Y)

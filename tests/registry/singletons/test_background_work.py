@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Generator
-from contextlib import suppress
 from typing import Any, cast
 
 import pytest
@@ -42,69 +41,6 @@ class Poller(Singleton[int]):
 
 
 POLLER = Name(Poller, "poller")
-
-
-@pytest.mark.parametrize("how", ["move", "cut", "pause"])
-def test_a_task_of_a_singleton_is_over_before_the_next_owner_starts(how: str) -> None:
-    async def main() -> None:
-        Poller.acts.clear()
-        async with Simulation(seed=3, nodes=3, exports=[Poller]) as sim:
-            await sim.run_for(2)
-            ref = await sim.node("n1").singletons.get(POLLER, pin=sim.full("n2"))
-            await sim.run_for(3)
-            if how == "move":
-                await sim.node("n1").singletons.move("poller", sim.full("n3"))
-            elif how == "cut":
-                sim.isolate("n2")
-            else:
-                sim.pause("n2")
-            await sim.run_for(15)
-            if how == "pause":
-                sim.resume("n2")
-                await sim.run_for(5)
-            count = await ref.call(Poller.count)
-        fences = [fence for _, _, fence in Poller.acts]
-        assert fences == sorted(fences) and len(set(fences)) >= 2
-        if how == "move":
-            assert count == len(Poller.acts), "what the task did is in the state that was handed over"
-
-    simulate(main)
-
-
-class Careless(Poller):
-    """Its task and its handler continue when they are cancelled."""
-
-    async def poll(self) -> None:
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, SimLoop)
-        while True:
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(0.1)
-            Poller.acts.append((loop.now, self.pid.node, self.fence))
-
-
-@pytest.mark.parametrize("how", ["cut", "pause"])
-@pytest.mark.parametrize("where", ["task", "handler"])
-def test_code_that_catches_its_cancellation_does_not_act_after_the_next_owner_has_started(
-    how: str, where: str
-) -> None:
-    async def main() -> None:
-        Poller.acts.clear()
-        async with Simulation(seed=3, nodes=3, exports=[Careless]) as sim:
-            await sim.run_for(2)
-            ref = await sim.node("n1").singletons.get(Name(Careless, "careless"), pin=sim.full("n2"))
-            if where == "handler":
-                ref.cast(Careless.poll)
-            await sim.run_for(3)
-            if how == "cut":
-                sim.isolate("n2")
-            else:
-                sim.pause("n2", 10)
-            await sim.run_for(15)
-        fences = [fence for _, _, fence in Poller.acts]
-        assert fences == sorted(fences) and len(set(fences)) >= 2
-
-    simulate(main)
 
 
 def test_it_goes_on_after_a_handoff_that_was_called_off() -> None:

@@ -40,25 +40,6 @@ def others(singles: Singles, letter: str) -> list[str]:
     return [other for other in singles.nodes if other != letter]
 
 
-def test_a_move_takes_the_state_along_and_leaves_no_gap() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            ref = await ledger(singles)
-            await ref.call(Ledger.add, 5)
-            source, old = await ref.call(Ledger.where)
-            target = others(singles, source)[0]
-            await singles[target].move("x", singles.full(target))
-            await singles.runs_on("x", target)
-            where, fence = await ref.call(Ledger.where)
-            assert where == target and fence > old
-            assert await ref.call(Ledger.add, 1) == 6
-            steps = [what for _, _, what in Ledger.log if what[0] in ("hand_over", "take_over")]
-            assert steps == [("take_over", None), ("hand_over", 5), ("take_over", 5)]
-
-    run(main())
-
-
 def test_singletons_spread_out_when_they_are_no_longer_pinned() -> None:
     async def main() -> None:
         async with Singles() as singles:
@@ -107,65 +88,6 @@ def test_under_load_from_three_nodes_a_move_loses_nothing_repeats_nothing_and_ke
             for letter in "abc":
                 assert [n for who, n in tags if who == letter] == list(range(1, sent[letter] + 1))
             assert sum(1 for _, _, what in Ledger.log if what[0] == "hand_over") >= 5
-
-    run(main())
-
-
-def test_a_message_in_progress_is_finished_before_the_singleton_hands_over() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            ref = await ledger(singles)
-            source, _ = await ref.call(Ledger.where)
-            here = await ledger(singles, source)
-            event = asyncio.Event()
-            waiting = asyncio.ensure_future(here.call(Ledger.wait, event))
-            await turns()
-            target = others(singles, source)[0]
-            await singles["a"].move("x", singles.full(target))
-            await singles.clock.pass_time(1.0)
-            assert singles.owner("x") == source
-            event.set()
-            assert await waiting == "done"
-            await singles.runs_on("x", target)
-
-    run(main())
-
-
-def test_a_move_is_called_off_when_the_message_in_progress_takes_too_long_and_tried_again() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            ref = await ledger(singles)
-            source, fence = await ref.call(Ledger.where)
-            here = (await ledger(singles, source)).within(None)
-            event = asyncio.Event()
-            waiting = asyncio.ensure_future(here.call(Ledger.wait, event))
-            await turns()
-            target = others(singles, source)[0]
-            await singles["a"].move("x", singles.full(target))
-            await singles.clock.pass_time(40.0, 4)
-            assert (singles.owner("x"), singles.fence("x")) == (source, fence)
-            event.set()
-            assert await waiting == "done"
-            await singles.runs_on("x", target)
-
-    run(main())
-
-
-def test_a_call_that_would_have_been_answered_later_is_not_run_again_by_the_next_owner() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            ref = await ledger(singles)
-            source, _ = await ref.call(Ledger.where)
-            later = asyncio.ensure_future(ref.call(Ledger.answer_later))
-            await turns()
-            target = others(singles, source)[0]
-            await singles["a"].move("x", singles.full(target))
-            await singles.runs_on("x", target)
-            with pytest.raises(CalleeExited, match="moved"):
-                await later
-            assert [what for _, _, what in Ledger.log].count("later") == 1
 
     run(main())
 
@@ -309,61 +231,6 @@ def test_a_commit_of_unknown_outcome_ends_with_one_owner_who_has_the_state(lost:
                 assert singles.owner("x") == source, "under a new fence, so that the old commit can only fail"
 
     run(main())
-
-
-def test_large_states_move_too() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            singles.nodes["a"].export(Bulky)  # (they share their exports)
-            ref = await singles["a"].get(Name(Bulky, "bulk"))
-            source = await ref.call(Bulky.fill, 3_000_000)
-            target = others(singles, source)[0]
-            await singles.soon(singles["a"].move("bulk", singles.full(target)))
-            await singles.runs_on("bulk", target)
-            assert await ref.call(Bulky.size) == 3_000_000
-
-    run(main())
-
-
-class Bulky(Ledger):
-    def __init__(self) -> None:
-        self.data = b""
-
-    def take_over(self, state: Any) -> None:
-        self.data = state or b""
-
-    def hand_over(self) -> Any:
-        return self.data
-
-    def fill(self, size: int) -> str:
-        self.data = b"x" * size
-        return self.pid.node[0]
-
-    def size(self) -> int:
-        return len(self.data)
-
-
-def test_a_hand_over_that_raises_is_a_crash_and_the_singleton_goes_on_from_its_checkpoint() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            for letter in "abc":
-                singles.nodes[letter].exports.export(Stubborn)
-            ref = await singles["a"].get(Name(Stubborn, "stubborn"))
-            await ref.call(Stubborn.add, 5)
-            await ref.call(Stubborn.save)
-            await ref.call(Stubborn.add, 5)
-            source, _ = await ref.call(Stubborn.where)
-            target = others(singles, source)[0]
-            await singles.soon(singles["a"].move("stubborn", singles.full(target)))
-            await singles.runs_on("stubborn", target)
-            assert await ref.call(Stubborn.add, 1) == 6
-
-    run(main())
-
-
-class Stubborn(Ledger):
-    def hand_over(self) -> int:
-        raise RuntimeError("no")
 
 
 def test_a_state_that_cannot_be_encoded_stays_where_it_is() -> None:

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from quorate.core import reentrant
-from quorate.registry import Name
-from quorate.registry.records.keys import CHECKPOINTS
+from quorate.registry import Name, every
+from quorate.registry.records.keys import CHECKPOINTS, JOBS
 from quorate.registry.routing.messages import ParkedStateOffer
 from tests.registry.singletons.test_outages import Cautious, Plain, add, singles
 from tests.registry.support import Ledger, Messages, Singles, Write, next_write, of_state
@@ -23,6 +23,12 @@ class Saving(Ledger):
 
 class CautiousSaving(Saving, Cautious):
     pass
+
+
+class Ticking(Saving):
+    @every(1, missed="all")
+    async def tick(self) -> None:
+        pass
 
 
 async def two_checkpoints(cluster: Singles, kind: type[Saving]) -> Write:
@@ -97,28 +103,35 @@ def test_an_earlier_checkpoint_does_not_count_as_containing_a_merge(earlier: str
     run(main(), allow_unhandled=True)
 
 
-def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had_to_wait() -> None:
+@pytest.mark.parametrize("behind", ["a checkpoint", "the record of a job"])
+def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had_to_wait(behind: str) -> None:
     async def main() -> None:
-        async with singles(Saving) as cluster:
-            await cluster["a"].get(Name(Saving, "x"), pin=cluster.full("a"))
+        async with singles(Ticking) as cluster:
+            await cluster["a"].get(Name(Ticking, "x"), pin=cluster.full("a"))
             await cluster.runs_on("x", "a")
-            await add(cluster, Saving, 1)
+            await add(cluster, Ticking, 1)
             cluster.cut_off("a")
             await cluster["c"].move("x", cluster.full("b"))
             await cluster.runs_on("x", "b")
-            await add(cluster, Saving, 10)
-            first = await two_checkpoints(cluster, Saving)
+            await add(cluster, Ticking, 10)
+            if behind == "a checkpoint":
+                first = await two_checkpoints(cluster, Ticking)
+            else:
+                first = next_write(cluster.stores["b"], JOBS, "hangs")
+                await cluster.until(lambda: first.count == 1)
+                (await cluster["b"].get(Name(Ticking, "x"))).cast(Ticking.save_meanwhile)
             await merged_on_b(cluster)
             next_write(cluster.stores["b"], CHECKPOINTS, "succeeds", after=lambda: cluster.cut_off("b"))
             first.end()
-            await cluster.until(lambda: not cluster.stores["b"].connected)
+            await turns(100)
+            cluster.cut_off("b")
             await cluster["c"].move("x", cluster.full("c"))
             await cluster.runs_on("x", "c")
-            await add(cluster, Saving, 100)
+            await add(cluster, Ticking, 100)
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             cluster.heal("b")
             await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
-            assert await add(cluster, Saving, 0) == 111
+            assert await add(cluster, Ticking, 0) == 111
 
     run(main())
 

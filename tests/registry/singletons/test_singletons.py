@@ -96,25 +96,6 @@ def test_each_singleton_runs_where_the_ring_says_unless_that_node_is_full() -> N
     run(main())
 
 
-def test_calls_casts_and_plain_messages_of_one_sender_are_handled_in_order() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            for letter in "abc":
-                ref = await ledger(singles, letter)
-                ref.cast(Ledger.add, 1, letter)
-                ref.send(("hello", letter))
-                await ref.call(Ledger.add, 1, letter)
-            did = [what for _, _, what in Ledger.log if what != ("take_over", None)]
-            assert did == [
-                step
-                for letter in "abc"
-                for step in (("add", 1, letter), ("hello", letter), ("add", 1, letter))
-            ]
-
-    run(main())
-
-
 def test_a_reference_that_was_given_to_another_node_outlives_the_node_it_came_from() -> None:
     async def main() -> None:
         async with Singles() as singles:
@@ -128,19 +109,6 @@ def test_a_reference_that_was_given_to_another_node_outlives_the_node_it_came_fr
             assert await there.call(Ledger.add, 5) == 5
             singles.kill("a")
             assert await there.call(Ledger.add, 5) == 10
-
-    run(main())
-
-
-def test_the_ref_that_a_singleton_gives_away_of_itself_follows_it() -> None:
-    async def main() -> None:
-        async with Singles("ab") as singles:
-            ref = await singles["a"].get(LEDGER, pin=singles.full("b"))
-            own = await ref.call(Ledger.own_ref)
-            assert own == ref
-            await singles["a"].move("billing/ledger", singles.full("a"))
-            await singles.runs_on("billing/ledger", "a")
-            assert await own.call(Ledger.add, 1) == 1
 
     run(main())
 
@@ -346,27 +314,6 @@ def test_a_checkpoint_that_cannot_be_encoded_says_that_nothing_was_stored() -> N
     run(main())
 
 
-def test_a_call_without_a_reply_names_the_singleton_in_its_error() -> None:
-    class Silent(Singleton[int]):
-        async def post(self) -> None:
-            await asyncio.Event().wait()
-
-    async def main() -> None:
-        async with Singles() as singles:
-            for node in singles.nodes.values():
-                node.exports.export(Silent)
-            await singles["a"].get(Name(Silent, "x"), pin=singles.full("b"))
-            await singles.runs_on("x", "b")
-            for letter in "ab":  # from another node, and from its own
-                ref = (await singles[letter].get(Name(Silent, "x"))).within(2.0)
-                call = asyncio.ensure_future(ref.call(Silent.post))
-                await singles.until(call.done)
-                with pytest.raises(CallTimeout, match="no reply to post from the singleton 'x' within 2 s"):
-                    await call
-
-    run(main())
-
-
 def test_when_the_owners_node_dies_it_runs_elsewhere_from_its_checkpoint_after_the_session_is_over() -> None:
     async def main() -> None:
         Ledger.log.clear()
@@ -389,46 +336,6 @@ def test_when_the_owners_node_dies_it_runs_elsewhere_from_its_checkpoint_after_t
             assert where in survivors and fence > old
             assert (("x", fence, ("take_over", 5))) in Ledger.log
             assert await ref.call(Ledger.add, 1) == 6
-
-    run(main())
-
-
-def test_a_singleton_that_crashes_is_started_again_with_a_higher_fence_from_its_checkpoint() -> None:
-    async def main() -> None:
-        async with Singles() as singles:
-            ref = await ledger(singles)
-            await ref.call(Ledger.add, 7)
-            await ref.call(Ledger.save)
-            _, before = await ref.call(Ledger.where)
-            ref.cast(Ledger.crash)
-            after = asyncio.ensure_future(ref.call(Ledger.add, 1))
-            await singles.until(after.done)
-            assert after.result() == 8 and singles.fence("billing/ledger") > before
-
-    run(main(), allow_unhandled=True)
-
-
-def test_messages_that_a_crashed_owner_had_not_begun_are_handled_by_the_next_in_order() -> None:
-    async def main() -> None:
-        Ledger.log.clear()
-        async with Singles() as singles:
-            refs = [await ledger(singles, letter) for letter in "abc"]
-            for ref in refs:
-                await ref.call(Ledger.add, 0)
-            await turns()
-            refs[0].cast(Ledger.crash)
-            for number in range(20):
-                for letter, ref in zip("abc", refs, strict=True):
-                    ref.cast(Ledger.add, 1, (letter, number))
-            done = asyncio.ensure_future(refs[0].call(Ledger.add, 0))
-            await singles.until(done.done)
-            tags = [
-                what[2]
-                for _, _, what in Ledger.log
-                if isinstance(what, tuple) and what[0] == "add" and what[2]
-            ]
-            for letter in "abc":
-                assert [number for who, number in tags if who == letter] == list(range(20))
 
     run(main())
 

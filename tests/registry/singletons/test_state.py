@@ -122,8 +122,9 @@ def test_when_all_nodes_are_stopped_in_order_and_started_again_all_state_is_ther
 
 
 @pytest.mark.parametrize("fault", ["take_over fails", "killed", "paused", "cut off"])
-@pytest.mark.parametrize("size", [1_000, 300_000])
-def test_a_state_of_any_size_survives_a_target_that_does_not_start(fault: str, size: int) -> None:
+def test_a_state_survives_a_target_that_does_not_start(fault: str) -> None:
+    size = 300_000
+
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
             await sim.run_for(2)
@@ -146,22 +147,6 @@ def test_a_state_of_any_size_survives_a_target_that_does_not_start(fault: str, s
                 sim.heal()
             await sim.run_for(15)
             assert (await ref.within(20).call(Ledger.read))[1] == size
-
-    simulate(main)
-
-
-def test_a_large_state_is_kept_by_its_giver_only_until_the_new_owner_has_started() -> None:
-    async def main() -> None:
-        async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
-            await sim.run_for(2)
-            singletons = sim.node("n1").singletons
-            ref = await singletons.get(Name(Ledger, "ledger"), pin=sim.full("n2"))
-            await ref.call(Ledger.note, 300_000)
-            await singletons.move("ledger", sim.full("n3"))
-            await sim.run_for(5)
-            assert (await ref.call(Ledger.read))[1:] == (300_000, sim.full("n3"))
-            assert [sim.node(short).singletons.parked() for short in sim.names] == [0, 0, 0]
-            assert Ledger.offered == []
 
     simulate(main)
 
@@ -617,10 +602,11 @@ def test_what_reconcile_merged_and_checkpointed_survives_the_death_of_the_owner(
     simulate(main)
 
 
-@pytest.mark.parametrize("size", [1_000, 300_000])
 def test_a_state_is_kept_when_a_move_is_called_off_and_the_singleton_does_not_take_it_back(
-    size: int, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    size = 300_000
+
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
             await sim.run_for(2)

@@ -1,0 +1,121 @@
+"""What an object of any kind does beside its messages ends with it: its tasks, and its hold on a pool of the program."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from tests.core.servers.library import Pool
+
+from .probes import Probe
+from .stage import FIRST, SECOND, on_stage
+
+
+class Polls(Probe):
+    """Notes a word in its own task, ten times a second. The world sees the fence of each."""
+
+    def take_over(self, state):
+        super().take_over(state)
+        self.task = asyncio.create_task(self.poll())
+
+    async def hand_over(self):
+        assert self.task.done()
+        await asyncio.gather(asyncio.sleep(0.1), asyncio.sleep(0.1))  # these create more tasks
+        return self.words
+
+    async def poll(self):
+        while True:
+            await self._rest()
+            self.note("polled")
+            self.world.acts[self.name].append(self.fence)
+
+    def unnoted(self):
+        return len(self.world.acts[self.name]) - len(self.words)
+
+    async def _rest(self):
+        await asyncio.sleep(0.1)
+
+
+class Careless(Polls):
+    """Goes on when it is cancelled."""
+
+    async def _rest(self):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0.1)
+
+
+class CarelessInAHandler(Careless):
+    pass
+
+
+async def lose_the_lease(stage, fault):
+    """The first worker is away until the second one has started all subjects."""
+    stage.sim.isolate(FIRST) if fault == "cut" else stage.sim.pause(FIRST)
+    await stage.until_on(SECOND)
+    await stage.tell("read")
+    await stage.sim.run_for(1)
+    stage.sim.heal() if fault == "cut" else stage.sim.resume(FIRST)
+    await stage.sim.run_for(1)
+
+
+def assert_one_owner_after_the_other(stage):
+    for key, fences in stage.world.acts.items():
+        assert fences == sorted(fences) and len(set(fences)) >= 2, key
+    assert len(stage.world.acts) == len(stage.subjects)
+
+
+@on_stage(Polls)
+async def test_a_task_is_over_before_the_next_owner_starts_and_what_it_did_moves(stage):
+    await stage.tell("read")
+    await stage.sim.run_for(1)
+    await stage.pin(SECOND)
+    await stage.until_on(SECOND)
+    assert await stage.ask("unnoted") == stage.all_are(0)
+    await stage.sim.run_for(1)
+    assert_one_owner_after_the_other(stage)
+
+
+@pytest.mark.parametrize("fault", ["cut", "pause"])
+@on_stage(Polls, Careless, CarelessInAHandler)
+async def test_code_that_catches_its_cancellation_does_not_act_after_the_next_owner_has_started(stage, fault):
+    await stage.tell("read")
+    in_a_handler = [one for one in stage.subjects if issubclass(one.cls, CarelessInAHandler)]
+    calls = asyncio.ensure_future(stage.ask("poll", subjects=in_a_handler))
+    await stage.sim.run_for(1)
+    await lose_the_lease(stage, fault)
+    await calls
+    assert_one_owner_after_the_other(stage)
+
+
+class InACall(Probe):
+    """Takes a connection from the pool of its name once, and keeps it."""
+
+    async def work(self):
+        if self.name not in self.world.pools:
+            async with self.world.pools.setdefault(self.name, Pool()):
+                await asyncio.Event().wait()
+
+
+class InRun(InACall):
+    async def run(self):
+        await self.work()
+
+
+class InTakeOver(InACall):
+    async def take_over(self, state):
+        super().take_over(state)
+        await self.work()
+
+
+@pytest.mark.parametrize("fault", ["cut", "pause"])
+@on_stage(InACall, InRun, InTakeOver)
+async def test_the_transaction_of_a_lost_owner_is_rolled_back(stage, fault):
+    pools, calls = stage.world.pools, asyncio.ensure_future(stage.ask("work"))
+    await stage.sim.run_for(1)
+    assert stage.seen(lambda key: pools[key].taken) == stage.all_are(1)
+    await lose_the_lease(stage, fault)
+    await calls
+    await stage.until(lambda: not any(pool.taken for pool in pools.values()), limit_s=4)
+    assert stage.seen(lambda key: (pools[key].sent, pools[key].taken)) == stage.all_are(
+        (["rollback", "reset"], 0)
+    )
