@@ -60,7 +60,8 @@ async def _play(reporter: Reporter, store: str) -> Report:
         if (
             not report.held and report.checks
         ):  # a cluster that did not start is gone, and the error has its log
-            report.kept = await _keep(cluster)
+            await scene.kill_all()
+            report.kept = _keep(cluster)
     return report
 
 
@@ -78,11 +79,10 @@ async def _error_of(step: Awaitable[None], clock: Clock) -> str:
     return ""
 
 
-async def _keep(cluster: RealCluster) -> str:
+def _keep(cluster: RealCluster) -> str:
     """Copy the history, and the log and the data directory of each node, to a new directory. Returns its path."""
     folder = make_temporary_dir("quorate-demo-")
     for name, machine in cluster.machines.items():
-        await machine.kill()
         shutil.copytree(machine.home, folder / name)
     write_file(folder / "history.jsonl", cluster.context.history.dump().encode())
     return str(folder)

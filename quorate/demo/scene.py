@@ -17,7 +17,7 @@ from .workload import KEYS, NAMES, Demo
 
 T = TypeVar("T")
 
-RATE = 150.0  # increments per second
+RATE = 100.0  # increments per second
 ROUND_S = 60.0  # for which increments are planned at a time
 WAIT_S = 20.0
 QUIET_S = 0.6  # without a move, after which the counters are in their places
@@ -107,6 +107,9 @@ class Scene:
             lambda: cluster.leader() in nodes and all(map(cluster.serves, nodes)),
         )
         return str(cluster.leader())
+
+    async def kill_all(self) -> None:
+        await asyncio.gather(*(machine.kill() for machine in self.cluster.machines.values()))
 
     async def restart(self, *nodes: str) -> None:
         await asyncio.gather(*(self.cluster.machines[node].start() for node in nodes))

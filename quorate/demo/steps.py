@@ -1,11 +1,13 @@
-"""The steps of the demo, with their checks. Each step continues from the state that the previous one has left."""
+"""The steps of the demo, with their checks. Each step continues from the state that the previous one has left.
+
+The traffic between the nodes passes through this process. So no step may block the event loop while they run, as merging
+or checking the history would.
+"""
 
 import asyncio
 from collections import Counter as Tally
 from collections.abc import Awaitable, Callable, Iterable
-from itertools import pairwise
 
-from quorate.jepsen_like.checkers import claim_intervals
 from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.workloads import PlannedOp, carry_out
 
@@ -107,13 +109,10 @@ async def cut_off(scene: Scene) -> None:
     scene.check("the minority reports NoQuorum", replies[-1] == "NoQuorum", f"replies: {', '.join(replies)}")
     await scene.until("every claim of the cut-off node has ended", lambda: not demo.held[cut])
     lost_s, taken = scene.now, await taking
-    intervals = claim_intervals(context.history)
-    gaps_ms = [
-        (new.from_ns - old.until_ns) / 1e6 for name in names for old, new in pairwise(intervals[name][-2:])
-    ]
+    gaps_ms = [1000 * (demo.held_s[name] - demo.released_s[cut, name]) for name in names]
     scene.check(
         "each of its claims ended before another node got the name",
-        len(gaps_ms) == len(names) and all(gap > 0 for gap in gaps_ms) and not demo.released_while_valid,
+        all(gap > 0 for gap in gaps_ms) and not demo.released_while_valid,
         f"by at least {min(gaps_ms, default=0):,.0f} ms, over {len(names)} names",
     )
     scene.check("its names are registered by the majority, each with a higher fence", *taken)
@@ -142,7 +141,7 @@ async def heal(scene: Scene) -> None:
         "increments through every node are acknowledged",
         lambda: all(scene.acknowledged(since_s, via=[node]) for node in scene.nodes),
     )
-    reconciled = scene.cluster.context.history.notes("reconciled")
+    reconciled = [op for op in scene.cluster.context.entries if op.f == "reconciled"]
     scene.check(
         "the cut-off node had acknowledged nothing that the new owners lack",
         not any(op.value["ahead"] for op in reconciled),
@@ -175,7 +174,7 @@ async def drain(scene: Scene) -> None:
 
 async def kill_all(scene: Scene) -> None:
     scene.note("SIGKILL for all three nodes at the same time, under load")
-    await asyncio.gather(*(machine.kill() for machine in scene.cluster.machines.values()))
+    await scene.kill_all()
     acknowledged, killed_s = scene.acknowledged(), scene.now
     await scene.restart(*scene.nodes)
     found = f"with a leader {scene.now - killed_s:.2f} s after the kill"
@@ -197,14 +196,15 @@ async def check_history(scene: Scene) -> None:
     views = await asyncio.gather(*map(scene.read, scene.nodes))
     values = [{key: reading.value for key, reading in view.items()} for view in views]
     scene.check("every node reads the same values", all(one == values[0] for one in values))
+    scene.check("all nodes agree on all names", *await scene.agree_on_names())
+    scene.check("no node has exited by itself", not findings, "; ".join(findings))
+    await scene.kill_all()
     for key, value in values[0].items():
         context.note("demo", "final", key, value)
     outcomes = Tally(pair.outcome for pair in context.history.pairs("increment"))
     scene.note(f"{outcomes['ok']:,} acknowledged, {outcomes['info']} unknown, {outcomes['fail']} failed")
     for verdict in scene.demo.check(context)[0]:
         scene.check(PROMISES[verdict.checker], verdict.valid, next(iter(verdict.problems), verdict.summary))
-    scene.check("all nodes agree on all names", *await scene.agree_on_names())
-    scene.check("no node has exited by itself", not findings, "; ".join(findings))
 
 
 STEPS: dict[str, Callable[[Scene], Awaitable[None]]] = {

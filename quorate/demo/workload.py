@@ -70,6 +70,8 @@ class Demo(Workload):
         self._claims: dict[str, Claim] = {}
         # The others are those of the harness.
         self.held: defaultdict[str, dict[str, int]] = defaultdict(dict)  # by node and name: the fence
+        self.held_s: dict[str, float] = {}  # by name: when its latest claim began
+        self.released_s: dict[tuple[str, str], float] = {}  # by node and name
         self.released_while_valid = 0
         self.highest: dict[str, int] = {}  # by counter: the highest fence that the device has seen
 
@@ -172,10 +174,11 @@ class Demo(Workload):
     # -- in the harness ------------------------------------------------------------------------------------
 
     def hold(self, context: RunContext, node: str, name: str, fence: int, at_s: float) -> None:
-        self.held[node][name] = fence
+        self.held[node][name], self.held_s[name] = fence, at_s
         context.note(node, "held", name, {"fence": fence, "owner": node}, at_s=at_s)
 
     def release(self, context: RunContext, node: str, name: str, at_s: float, valid: bool = False) -> None:
+        self.released_s[node, name] = at_s
         self.released_while_valid += valid
         context.note(node, "released", name, {"fence": self.held[node].pop(name), "owner": node}, at_s=at_s)
 
