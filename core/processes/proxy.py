@@ -2,23 +2,21 @@
 
 A proxy has a pid and can be sent to, called and monitored like any other process. It has no mailbox: each message is
 passed synchronously, in the order of arrival, to a function of the library. That function forwards messages and has
-calls answered. It never runs users' code; only `inline` may.
+calls answered. It never runs users' code, except by `Cell.call_inline` of another process.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextvars import Context
-from typing import Any
 
 from quorate.core.errors import MailboxFull
 from quorate.core.processes.calls import Request, no_process
-from quorate.core.processes.cell import NOT_INLINE, Cell
+from quorate.core.processes.cell import Cell
 from quorate.core.processes.config import MailboxLimit
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
 from quorate.core.values.pid import Pid
 
 Accept = Callable[[object], object]
-Inline = Callable[[str, tuple[Any, ...], Mapping[str, Any]], Any]
 
 
 class Proxy(Cell):
@@ -27,7 +25,7 @@ class Proxy(Cell):
     It ignores exit signals. It exits with its node, or by `stop_process`.
     """
 
-    __slots__ = ("_accept", "_error", "_waiting", "inline")
+    __slots__ = ("_accept", "_error", "_waiting")
 
     def __init__(
         self,
@@ -43,8 +41,6 @@ class Proxy(Cell):
         self._accept = accept
         self._waiting = waiting
         self._error = error
-        self.inline: Inline | None = None
-        """Is offered calls first, and does what `Cell.call_inline` says."""
         self.limit = MailboxLimit(limit, "refuse") if limit else None
 
     def accept(self, message: object) -> None:
@@ -58,9 +54,6 @@ class Proxy(Cell):
                 self._accept(message)
         elif type(message) is Request:
             message.fail(no_process(self.pid))
-
-    def call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        return NOT_INLINE if self.inline is None or self.state != ALIVE else self.inline(name, args, kwargs)
 
     def exit_signal(self, source: Pid, reason: object, *, linked: bool) -> None:
         if linked and self.links is not None:

@@ -242,6 +242,9 @@ class Delivery:
 
     def host_down(self, host: Pid) -> list[Effect]:
         """The link to this host, which may be a router, is lost. What was sent there may be lost too."""
+        if self._waiting:
+            # Replies of the direct way are not in `_returned`, so a flush that passed now could hide their loss. It is repeated.
+            self._waiting = [item for item in self._waiting if type(item) is not Flush or item.router != host]
         returned = self._returned.get(host)
         if returned is not None:
             self._tear(host, returned)

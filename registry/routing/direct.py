@@ -1,39 +1,42 @@
-"""The direct way: a call to an idle object on the caller's own node runs in the caller's turn, as a call to a pid does.
+"""The direct way: a call to an idle object begins in the turn in which it reaches the object's node, as a local call to a pid does.
 
-It needs no sequence number and is never forwarded, because it begins immediately or takes the usual way. It overtakes nothing: while a
-route is `DIRECT` to an ownership of this node, each earlier message has reached the object's mailbox, and a process with a waiting
-message takes no inline call. A move that begins meanwhile waits for it, as for any message in progress.
+It overtakes nothing. Each earlier message of its route has reached the host, `FindLocal` finds no object for which one of them waits, and
+a process with a waiting message takes no inline call. A move that begins meanwhile waits for it, as for any message in progress.
 
-Results and errors pass through the codec at the moment of the reply, so a caller sees no difference to a call from another node.
+On the caller's own node, the call needs no sequence number, because it begins immediately or takes the usual way. Results and errors
+pass through the codec at the moment of the reply, so a caller sees no difference to a call from another node.
+
+To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
+in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them, and so does a node of an earlier
+release. So moves, lost links and lost leases need nothing of their own here.
 """
 
 import asyncio
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any, cast
 
-from quorate.core import Codec, ProcessControl, decode_result, encode_value
+from quorate.core import Codec, DecodeError, Pid, ProcessControl, ResultLost, TooLarge, encode_value
 from quorate.core.processes.calls import PendingCall
+from quorate.core.processes.cell import NOT_INLINE
+from quorate.core.processes.kernel import Kernel
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 
-from .messages import CallAnswer, decode_answer, encode_failure
+from .messages import ANSWER, DirectAnswer, DirectCall, encode_failure
+from .transport import SingletonTransport
 
 FindLocal = Callable[[bytes, int, bytes], ProcessControl | None]
 """By the name of a shard, the fence of its ownership and a key: the object, if it runs here and no message waits for it to."""
 
 
-def returned(codec: Codec, value: object) -> tuple[Any, Exception | None]:
-    """What the caller gets for the result of a method: a copy, or an error."""
-    kind, body = encode_value(codec, value)
-    return decode_result(codec, kind, body)
+class Encoding:
+    """Stands in for the future of an inline call that is not over, and passes its reply to `give(kind, body)`."""
 
+    __slots__ = ("_codec", "_give")
 
-class Copying:
-    """Stands in for the future of an inline call that is not over, and gives copies to the call that the caller waits for."""
-
-    __slots__ = ("_codec", "_waiting")
-
-    def __init__(self, codec: Codec, inline: PendingCall, waiting: PendingCall) -> None:
+    def __init__(self, codec: Codec, inline: PendingCall, give: Callable[[int, bytes], object]) -> None:
         self._codec = codec
-        self._waiting = waiting
+        self._give: Callable[[int, bytes], object] | None = give
         future, inline.future = inline.future, cast("asyncio.Future[Any]", self)
         if not future.done():
             return
@@ -43,16 +46,58 @@ class Copying:
             self.set_result(future.result())
 
     def done(self) -> bool:
-        return self._waiting.future.done()
+        return self._give is None
 
     def set_result(self, value: object) -> None:
-        self._give(*returned(self._codec, value))
+        if (give := self._give) is not None:
+            self._give = None
+            give(*encode_value(self._codec, value))
 
     def set_exception(self, error: Exception) -> None:
-        self._give(*decode_answer(self._codec, CallAnswer(0, *encode_failure(self._codec, error))))
+        if (give := self._give) is not None:
+            self._give = None
+            give(*encode_failure(self._codec, error))
 
-    def _give(self, value: object, error: Exception | None) -> None:
-        if error is None:
-            self._waiting.reply(value)
+
+def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, call: DirectCall) -> None:
+    """Begin a call from another node now, or pass it on to the usual way."""
+    name, _, router_node, creation, serial, fence, sequence, _, _, arguments, chain, _, key, method = call
+    scheduler, codec, answer = kernel.scheduler, kernel.codec, NOT_INLINE
+    control = None if transport.acting or scheduler.inline_budget <= 0 else find_local(name, fence, key)
+    cell = None if control is None else control.cell
+    if cell is not None and not (
+        cell.scheduled or cell.pid in chain or method in cell.server._quorate_reentrant
+    ):
+        try:
+            args, kwargs = codec.decode_call(arguments)
+            if key:
+                _, _, args, kwargs = args
+        except (DecodeError, ValueError):
+            pass  # the usual way tells the caller
         else:
-            self._waiting.fail(error)
+            context, tick = Context(), scheduler.monitor.tick
+            if chain:
+                context.run(CALL_CONTEXT.set, CallContext(tuple(chain)))
+            answer = context.run(cell.call_inline, method, tuple(args), kwargs)
+            # If calls take long, further ones go to the run queue, whose turns are limited in time.
+            scheduler.inline_budget = scheduler.inline_budget - 1 if scheduler.monitor.tick == tick else 0
+    if answer is NOT_INLINE:
+        transport.arrived(call.as_usual())
+        return
+
+    def give(kind: int, body: bytes) -> None:
+        try:
+            transport.post(
+                Pid(router_node, creation, serial), DirectAnswer((name, ANSWER, sequence, kind, body, True))
+            )
+        except TooLarge as error:  # for the link, whose limit may be lower than the codec's
+            give(
+                *encode_failure(
+                    codec, ResultLost(f"the call was carried out, but its result cannot be sent: {error}")
+                )
+            )
+
+    if type(answer) is PendingCall:
+        Encoding(codec, answer, give)
+    else:
+        give(*encode_value(codec, answer))

@@ -23,24 +23,24 @@ class LostLinks:
         self._parts = parts
         self._count = 0  # of losses
         self._last: dict[Pid, int] = {}  # by host: the number of its last loss
-        self._unaware: dict[bytes, int] = {}  # by name: the number of the last loss that it knows
+        self.unaware: dict[bytes, int] = {}  # by name: the number of the last loss that it knows
         self._backlog = Backlog(clock)
 
     def add(self, host: Pid) -> None:
         """The link to `host` is lost. Call this inside `submit`."""
-        if not self._unaware:
+        if not self.unaware:
             self._last.clear()
-        names = [name for name in self._parts if name not in self._unaware]
-        self._unaware.update(dict.fromkeys(names, self._count))
+        names = [name for name in self._parts if name not in self.unaware]
+        self.unaware.update(dict.fromkeys(names, self._count))
         self._count += 1
         self._last[host] = self._count
         self._backlog.add(self._remind, names)
 
     def take(self, name: bytes) -> list[Pid]:
         """The hosts to which links were lost since the last call for this name."""
-        if name not in self._unaware:
+        if name not in self.unaware:
             return []
-        known = self._unaware.pop(name)
+        known = self.unaware.pop(name)
         return [host for host, number in self._last.items() if number > known]
 
     def _remind(self, name: bytes) -> None:
@@ -48,4 +48,4 @@ class LostLinks:
         if part is not None:
             self._submit(part.report_lost_links)
         else:
-            self._unaware.pop(name, None)
+            self.unaware.pop(name, None)

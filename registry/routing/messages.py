@@ -84,6 +84,24 @@ class CallAnswer:
     body: bytes
 
 
+class DirectCall(list[Any]):
+    """A call that may begin on arrival (see `direct.py`), as it is on the wire.
+
+    It has the fields of any call, None for its trace, and then the key of the entity (b"": a singleton) and the method.
+    """
+
+    __slots__ = ()
+
+    def as_usual(self) -> object:
+        return _from_plain(self[: len(_CALL_KINDS)])
+
+
+class DirectAnswer(list[Any]):
+    """The reply to a `DirectCall` that began on arrival, as it is on the wire: the fields of any reply, and True."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class StateTransfer:
     """The source of a move (`host`) sends the singleton's state. The target replies with `StateReceived`.
@@ -214,21 +232,22 @@ def teach(codec: Codec, exports: Exports) -> None:
     """Make a node able to exchange these messages with others. Repeated calls do nothing."""
     for kind, name in NAMES_ON_THE_WIRE.items():
         exports.export(kind, f"quorate.singleton.{FORMAT}.{name}")
-    codec.extend(SingletonMessage, Code.SINGLETON_MESSAGE, _to_plain, _from_plain)
+    for kind, to_plain in ((SingletonMessage, _to_plain), (DirectCall, list), (DirectAnswer, list)):
+        codec.extend(kind, Code.SINGLETON_MESSAGE, to_plain, _from_plain)
 
 
-_OTHER, _SENT, _RETURNED, _ANSWER = range(4)
+OTHER, SENT, RETURNED, ANSWER = range(4)
 
 
 def _to_plain(message: SingletonMessage) -> list[object]:
     item = message.item
     if isinstance(item, CallAnswer):
-        return [message.name, _ANSWER, item.sequence, item.kind, item.body]
+        return [message.name, ANSWER, item.sequence, item.kind, item.body]
     if isinstance(item, Envelope):
-        return [message.name, _SENT, *_envelope_to_plain(item)]
+        return [message.name, SENT, *_envelope_to_plain(item)]
     if isinstance(item, Bounce):
-        return [message.name, _RETURNED, *_envelope_to_plain(item.parcel)]
-    return [message.name, _OTHER, item]
+        return [message.name, RETURNED, *_envelope_to_plain(item.parcel)]
+    return [message.name, OTHER, item]
 
 
 def _envelope_to_plain(envelope: Envelope) -> list[object]:
@@ -250,27 +269,30 @@ def _envelope_to_plain(envelope: Envelope) -> list[object]:
 
 
 _HEAD = [bytes, int, str, int, int, int, int, bool]
-_CALL_KINDS, _PLAIN_KINDS, _ANSWER_KINDS = (
-    [*_HEAD, str, bytes, list],
-    [*_HEAD, bytes],
-    [bytes, int, int, int, bytes],
-)
+_CALL_KINDS = [*_HEAD, str, bytes, list]
+_PLAIN_KINDS = [*_HEAD, bytes]
+_ANSWER_KINDS = [bytes, int, int, int, bytes]
+_DIRECT_KINDS = [*_CALL_KINDS, type(None), bytes, str]
 
 
-def _from_plain(plain: Any) -> SingletonMessage:
+def _from_plain(plain: Any) -> SingletonMessage | DirectCall | DirectAnswer:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
     kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
-    if form == _ANSWER and kinds[:5] == _ANSWER_KINDS:  # a later version may append fields
+    if form == ANSWER and kinds[:5] == _ANSWER_KINDS:  # a later version may append fields
+        if kinds[5:6] == [bool]:
+            return DirectAnswer(plain[:6])
         return SingletonMessage(plain[0], CallAnswer(*plain[2:5]))
+    if form == SENT and kinds[:14] == _DIRECT_KINDS:
+        return DirectCall(plain[:14])
     is_call = kinds[:11] == _CALL_KINDS
-    if (is_call or kinds[:9] == _PLAIN_KINDS) and form in (_SENT, _RETURNED):
+    if (is_call or kinds[:9] == _PLAIN_KINDS) and form in (SENT, RETURNED):
         name, _, node, creation, serial, fence, sequence, call, *rest = plain
         trace = portable(rest[3]) if len(rest) > 3 else None
         content = PackedCall(rest[0], rest[1], tuple(rest[2]), trace) if is_call else PackedPlain(rest[0])
         envelope = Envelope(Pid(node, creation, serial), fence, RoutedMessage(sequence, content, call))
-        return SingletonMessage(name, envelope if form == _SENT else Bounce(envelope))
-    if len(kinds) >= 3 and kinds[0] is bytes and form == _OTHER:
+        return SingletonMessage(name, envelope if form == SENT else Bounce(envelope))
+    if len(kinds) >= 3 and kinds[0] is bytes and form == OTHER:
         return SingletonMessage(plain[0], plain[2])
     raise DecodeError("an invalid message about a singleton")
 
@@ -282,11 +304,11 @@ def encode_failure(codec: Codec, error: Exception) -> tuple[int, bytes]:
     return encode_error(codec, error)
 
 
-def decode_answer(codec: Codec, answer: CallAnswer) -> tuple[Any, Exception | None]:
+def decode_answer(codec: Codec, kind: int, body: bytes) -> tuple[Any, Exception | None]:
     """The result of a call, or the error for its caller. Raises `DecodeError`."""
-    if answer.kind == DOES_NOT_START:
-        return None, DoesNotStart(str(codec.decode(answer.body)))
-    return decode_result(codec, answer.kind, answer.body)
+    if kind == DOES_NOT_START:
+        return None, DoesNotStart(str(codec.decode(body)))
+    return decode_result(codec, kind, body)
 
 
 def pack_content(codec: Codec, content: object) -> object:

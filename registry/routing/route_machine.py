@@ -102,7 +102,10 @@ class Route:
         "_owner_revision",
         "_phase",
         "_sequence",
+        "_settled_at",
         "_token",
+        "direct_to",
+        "steady",
     )
 
     def __init__(self, linked: Callable[[Pid], bool], after: int = 0) -> None:
@@ -116,6 +119,14 @@ class Route:
         self._flushes = 0  # how often the present flush was repeated
         self._sequence = after
         self._lost_up_to = after  # messages up to this sequence were given up; nothing more is done for them
+        self._settled_at = after  # the last sequence before the present phase
+        self.direct_to: Owner | None = None  # the label, while the phase is `DIRECT`
+        self.steady = False
+        """The phase is `DIRECT`, and a call that was sent in it has its reply.
+
+        So the owner's host knows this router, waits for its flush after a move, and refuses all that it has given up. Further calls
+        need not pass the host's `Delivery`.
+        """
         self._held: deque[tuple[object, bool]] = deque()
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
@@ -130,11 +141,6 @@ class Route:
     def label(self) -> Owner | None:
         """The ownership that messages are addressed to, or were last."""
         return self._label
-
-    @property
-    def direct_to(self) -> int:
-        """The fence of the ownership to which a message would be sent immediately, or 0."""
-        return self._label.fence if self._phase is Phase.DIRECT and self._label is not None else 0
 
     @property
     def waiting(self) -> int:
@@ -161,15 +167,22 @@ class Route:
         self._held.append((body, call))
         return []
 
-    def refuse_calls(self) -> list[Effect]:
+    def send_call(self, body: object) -> tuple[Owner, int]:
+        """`send` for a call on a `steady` route. Returns the ownership to address it to, and its sequence."""
+        assert self.steady and self._label is not None
+        self._sequence += 1
+        self._in_flight[self._sequence] = RoutedMessage(self._sequence, body, True)
+        return self._label, self._sequence
+
+    def refuse_calls(self) -> list[Fail]:
         """Fail all calls that wait for an owner. Messages that need no reply keep waiting."""
         return self._refuse_calls(Failure.NO_OWNER) if self._phase is Phase.IDLE else []
 
-    def owner_forbidden(self) -> list[Effect]:
+    def owner_forbidden(self) -> list[Fail]:
         """This node may not link with the owner: fail the calls that wait. Other messages wait for another owner."""
         return self._refuse_calls(Failure.FORBIDDEN)
 
-    def _refuse_calls(self, failure: Failure) -> list[Effect]:
+    def _refuse_calls(self, failure: Failure) -> list[Fail]:
         refused = [message for message in self._bounced.values() if message.call]
         for message in refused:
             del self._bounced[message.sequence]
@@ -183,16 +196,17 @@ class Route:
 
     def answered(self, sequence: int) -> RoutedMessage | None:
         """The reply to a call arrived. Returns the call, or None if it was given up before."""
+        if sequence > self._settled_at and self._phase is Phase.DIRECT:
+            self.steady = True
         return self._in_flight.pop(sequence, None)
 
-    def removed(self) -> list[Effect]:
+    def withdraw(self, sequence: int) -> None:
+        """The message with this sequence could not be sent."""
+        self._in_flight.pop(sequence, None)
+
+    def removed(self) -> list[Fail]:
         """The singleton was removed: fail what waits, unless it still has an owner."""
-        if self._phase is not Phase.IDLE:
-            return []
-        waiting = [*self._bounced.values(), *(RoutedMessage(0, body, call) for body, call in self._held)]
-        self._bounced.clear()
-        self._held.clear()
-        return [Fail(message, Failure.REMOVED) for message in waiting]
+        return self._fail_waiting(Failure.REMOVED) if self._phase is Phase.IDLE else []
 
     # Events from the store
 
@@ -241,8 +255,7 @@ class Route:
         """Messages that were forwarded from the ownership `via` to the next one may be lost."""
         if not self._sending() or self._label is None or via < self._label.fence:
             return []  # everything that was sent had already passed there
-        self._dead = max(self._dead, via)
-        return self._give_up() + self._settle()
+        return self._start_over(via)
 
     # Events from links
 
@@ -250,10 +263,7 @@ class Route:
         """The link to this host is lost. Messages to it, and their replies, may be lost."""
         if not self._sending() or self._label is None or self._label.host != host:
             return []
-        effects = self._give_up()
-        if not self._owner_is_label():
-            self._dead = max(self._dead, self._label.fence)
-        return effects + self._settle()
+        return self._start_over(0 if self._owner_is_label() else self._label.fence)
 
     def host_up(self, host: Pid) -> list[Effect]:
         """This host is reachable (again)."""
@@ -265,8 +275,7 @@ class Route:
         """The session of this host has ended. It acts no more, and nothing that it holds will be handled."""
         if not self._sending() or self._label is None or self._label.host != host:
             return []
-        self._dead = max(self._dead, self._label.fence)
-        return self._give_up() + self._settle()
+        return self._start_over(self._label.fence)
 
     def tick(self) -> list[Effect]:
         """Called periodically: try again to reach the owner, or repeat the flush, because its reply may have been lost.
@@ -283,18 +292,24 @@ class Route:
         self._flushes += 1
         if self._flushes <= FLUSHES or self._owner is None or self._owner.fence <= self._label.fence:
             return [self._flush()]
-        self._dead = max(self._dead, self._label.fence)
-        return self._give_up() + self._settle()
+        return self._start_over(self._label.fence)
 
     def close(self) -> list[Effect]:
         """The node is stopping: everything that waits or is in flight fails."""
+        self._enter(Phase.IDLE)
+        return [*self._give_up(), *self._fail_waiting(Failure.CLOSED)]
+
+    # Internal
+
+    def _enter(self, phase: Phase) -> None:
+        self._phase, self._settled_at, self.steady = phase, self._sequence, False
+        self.direct_to = self._label if phase is Phase.DIRECT else None
+
+    def _fail_waiting(self, failure: Failure) -> list[Fail]:
         waiting = [*self._bounced.values(), *(RoutedMessage(0, body, call) for body, call in self._held)]
         self._bounced.clear()
         self._held.clear()
-        self._phase = Phase.IDLE
-        return [*self._give_up(), *(Fail(message, Failure.CLOSED) for message in waiting)]
-
-    # Internal
+        return [Fail(message, failure) for message in waiting]
 
     def _owner_is_label(self) -> bool:
         return self._owner is not None and self._label is not None and self._owner.fence == self._label.fence
@@ -308,7 +323,7 @@ class Route:
         return Send(self._label, message)
 
     def _switch(self) -> list[Effect]:
-        self._phase = Phase.SWITCHING
+        self._enter(Phase.SWITCHING)
         self._flushes = 0
         self._token += 1
         return [self._flush()]
@@ -327,6 +342,11 @@ class Route:
     def _sending(self) -> bool:
         return self._phase is Phase.DIRECT or self._phase is Phase.SWITCHING
 
+    def _start_over(self, dead: int) -> list[Effect]:
+        """Give up all that was sent. The ownerships up to the fence `dead` have ended."""
+        self._dead = max(self._dead, dead)
+        return self._give_up() + self._settle()
+
     def _give_up(self) -> list[Effect]:
         self._lost_up_to = self._sequence
         return self._fail_calls(self._sequence)
@@ -339,13 +359,13 @@ class Route:
         """Nothing from this node is in transit: send the held messages to the present owner, if there is one."""
         owner = self._owner
         if owner is None or owner.fence <= self._dead:
-            self._phase = Phase.IDLE
+            self._enter(Phase.IDLE)
             return []
         if not self._linked(owner.host):
-            self._phase = Phase.CUT
+            self._enter(Phase.CUT)
             return []
         self._label = owner
-        self._phase = Phase.DIRECT
+        self._enter(Phase.DIRECT)
         effects: list[Effect] = []
         for sequence in sorted(self._bounced):
             message = self._bounced[sequence]

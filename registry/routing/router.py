@@ -8,7 +8,8 @@ owner is still working on it.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
+from functools import partial
 from inspect import isfunction
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -34,12 +35,14 @@ from quorate.core import (
     Request,
     TooLarge,
     current_sender,
+    encode_value,
     exception_parts,
     method_name,
     start_proxy,
 )
-from quorate.core.processes.calls import PendingCall
+from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.cell import NOT_INLINE
+from quorate.core.scheduling.call_context import current_call_chain
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
@@ -48,9 +51,20 @@ from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
 
 from .delivery_machine import CONFIRMED, Bounce, Envelope, Flush, Flushed, Lost
-from .direct import Copying, FindLocal, returned
+from .direct import Encoding, FindLocal, serve
 from .lost_links import LostLinks
-from .messages import ENTITY, MESSAGE, Call, CallAnswer, Plain, decode_answer, pack_content
+from .messages import (
+    ENTITY,
+    MESSAGE,
+    SENT,
+    Call,
+    CallAnswer,
+    DirectAnswer,
+    DirectCall,
+    Plain,
+    decode_answer,
+    pack_content,
+)
 from .route_machine import HELD_LIMIT, Effect, Fail, Failure, Phase, Route, RoutedMessage, Send, SendFlush
 from .transport import SingletonTransport
 
@@ -86,14 +100,13 @@ class SingletonRef(Ref[S_co]):
     The proxy of a removed singleton is freed. A reference that is used after that gets a new one.
     """
 
-    __slots__ = ("_proxy", "name")
+    __slots__ = ("_proxy", "key", "name")
 
-    def __init__(self, proxy: "SingletonProxy", timeout_s: float | None) -> None:
+    def __init__(self, proxy: "SingletonProxy", timeout_s: float | None, key: bytes = b"") -> None:
         self._kernel, self._timeout_s = proxy.router.node.kernel, timeout_s
-        self._proxy, self.name = proxy, proxy.name
+        self._proxy, self.name, self.key = proxy, proxy.name, key
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
-        _call = Ref.call
 
         @property
         def pid(self):
@@ -103,19 +116,23 @@ class SingletonRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
-            attempt = type(self)._call if self._kernel.tracer is None else SingletonRef._traced_call
             if getattr(method, "_quorate_idempotent", False):
-                return self._repeat(lambda ref: attempt(ref, method, *args, **kwargs))
-            return attempt(self, method, *args, **kwargs)
+                return self._repeat(lambda ref: ref._call(method, args, kwargs))
+            return self._call(method, args, kwargs)
 
-    async def _traced_call(self, method: object, /, *args: Any, **kwargs: Any) -> Any:
-        """Make a call with a span, wherever the owner is."""
+    async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kernel, name = self._kernel, method_name(method)
-        assert kernel.tracer is not None
-        with kernel.tracer.call(name, self) as trace:
-            if isinstance(self, EntityRef):
-                name, args, kwargs = ENTITY, (self.key, name, args, kwargs), {}
-            return await kernel.ask(self.pid, name, args, kwargs, self._timeout_s, trace)
+        if kernel.tracer is None:
+            answer = self._proxy.call_directly(self.key, name, args, kwargs)
+            if type(answer) is PendingCall:
+                return await kernel.wait_for(answer, self._timeout_s)
+            if answer is not NOT_INLINE:
+                return answer
+        content = (ENTITY, (self.key, name, args, kwargs), {}) if self.key else (name, args, kwargs)
+        if kernel.tracer is None:
+            return await kernel.ask(self.pid, *content, self._timeout_s)
+        with kernel.tracer.call(name, self) as trace:  # it has a span wherever the owner is
+            return await kernel.ask(self.pid, *content, self._timeout_s, trace)
 
     async def _repeat(self, call: Callable[["SingletonRef[S_co]"], Coroutine[Any, Any, Any]]) -> Any:
         """Make a call, and repeat it while its outcome is unknown because of its owner."""
@@ -139,13 +156,17 @@ class SingletonRef(Ref[S_co]):
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":
         """See `Ref.within`."""
-        return SingletonRef(self._proxy, super().within(timeout_s)._timeout_s)
+        return type(self)(self._proxy, super().within(timeout_s)._timeout_s, self.key)
 
     def __eq__(self, other: object) -> bool:
-        return type(other) is SingletonRef and (self._kernel, self.name) == (other._kernel, other.name)
+        return isinstance(other, SingletonRef) and (self._kernel, self.name, self.key) == (
+            other._kernel,
+            other.name,
+            other.key,
+        )
 
     def __hash__(self) -> int:
-        return hash(self.name)
+        return hash((self.name, self.key))
 
     def __repr__(self) -> str:
         return f"Ref(singleton {decode_name(self.name)!r})"
@@ -154,19 +175,9 @@ class SingletonRef(Ref[S_co]):
 class EntityRef(SingletonRef[S_co]):
     """A reference to an entity or a partitioned singleton: that of its partition (`name`), and the entity's encoded key."""
 
-    __slots__ = ("key",)
-
-    def __init__(self, proxy: "SingletonProxy", timeout_s: float | None, key: bytes) -> None:
-        super().__init__(proxy, timeout_s)
-        self.pid, self.key = proxy.process.pid, key
+    __slots__ = ()
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
-        pid = Ref.pid  # a plain attribute, because the proxy of a partition is never freed
-
-        async def _call(self, method, /, *args, **kwargs):
-            """See `Ref.call`."""
-            content = (self.key, method_name(method), args, kwargs)
-            return await self._kernel.call(self.pid, ENTITY, content, {}, self._timeout_s)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Ref.cast`."""
@@ -177,32 +188,22 @@ class EntityRef(SingletonRef[S_co]):
         """See `Ref.send`."""
         self._kernel.request(self.pid, Request(ENTITY, (self.key, MESSAGE, (message,), {}), {}, None))
 
-    def within(self, timeout_s: float | None) -> "EntityRef[S_co]":
-        """See `Ref.within`."""
-        return EntityRef(self._proxy, Ref.within(self, timeout_s)._timeout_s, self.key)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, EntityRef) and (self.pid, self.key) == (other.pid, other.key)
-
-    def __hash__(self) -> int:
-        return hash((self.pid, self.key))
-
     def __repr__(self) -> str:
         return f"Ref({'singleton' if holds_singletons(self.name) else 'entity'} {decode_name(self.key)!r} in {decode_name(self.name)!r})"
 
 
 class PendingMessage:
-    """A message of this node in flight, and the caller's request if it is a call."""
+    """A message of this node that waits or is in flight, and its caller if it is a call. A `DirectCall` keeps no content."""
 
-    __slots__ = ("content", "request")
+    __slots__ = ("caller", "content")
 
-    def __init__(self, content: object, request: Request | None) -> None:
+    def __init__(self, content: object, caller: Caller | None) -> None:
         self.content = content
-        self.request = request
+        self.caller = caller
 
     def fail(self, error: CallError) -> None:
-        if self.request is not None:
-            self.request.fail(error)
+        if self.caller is not None:
+            self.caller.fail(error)
 
 
 class EntityTarget:
@@ -233,9 +234,8 @@ class SingletonProxy:
         self.term = decode_name(name)
         self.route = Route(router.linked, router.last_number)
         self.freed = False
-        self.instead: SingletonProxy | None = (
-            None  # gets all messages: the class of this partition has another identity
-        )
+        # Gets all messages, because the class of this partition has another identity.
+        self.instead: SingletonProxy | None = None
         self.process = start_proxy(
             router.node.kernel,
             self._accept,
@@ -244,8 +244,6 @@ class SingletonProxy:
             limit=HELD_LIMIT,
             error=SingletonOverloaded,
         )
-
-        self.process.inline = self._call_inline
 
     def __str__(self) -> str:
         """What a `CallTimeout` names as the target, at the end of that time."""
@@ -267,26 +265,57 @@ class SingletonProxy:
 
     # Runs in the sender's stack
 
-    def _call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        """See `direct.py`."""
-        router, key = self.router, b""
-        if name == ENTITY:
-            key, name, args, kwargs = args
-        control = None if router.transport.acting else router.find_local(self.name, self.route.direct_to, key)
-        answer = NOT_INLINE if control is None else control.cell.call_inline(name, args, kwargs)
+    def call_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Take the direct way if it is open (see `direct.py`). Returns what `Cell.call_inline` does."""
+        router, owner = self.router, self.route.direct_to
+        if owner is None or router.transport.acting:
+            return NOT_INLINE
+        if owner.host.node != router.transport.pid.node:
+            return self._send_directly(key, method, args, kwargs)
+        scheduler, codec = router.kernel.scheduler, router.codec
+        control = router.find_local(self.name, owner.fence, key) if scheduler.inline_budget > 0 else None
+        if control is None:
+            return NOT_INLINE
+        scheduler.inline_budget -= 1
+        answer = control.cell.call_inline(method, args, kwargs)
         if answer is NOT_INLINE:
             return answer
-        if type(answer) is PendingCall:
-            waiting = PendingCall(
-                router.node.kernel.loop.create_future(), name, EntityTarget(self, key) if key else self
-            )
-            Copying(router.codec, answer, waiting)
-            return waiting
-        codec = router.codec
+        if type(answer) is not PendingCall:
+            try:
+                return codec.decode(codec.encode(answer))
+            except (EncodeError, TooLarge, DecodeError):
+                raise decode_answer(codec, *encode_value(codec, answer))[1] from None  # type: ignore[misc]  # it fails alike
+        waiting = PendingCall(
+            router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
+        )
+        Encoding(codec, answer, partial(self._answer, waiting))
+        return waiting
+
+    def _send_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        router, me = self.router, self.router.transport.pid
+        if not self.route.steady or self.name in router.lost_links.unaware:
+            return NOT_INLINE
+        if key:
+            args, kwargs = (key, method, list(args), kwargs), {}
+        arguments = router.codec.encode_call(args, kwargs)
+        waiting = PendingCall(
+            router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
+        )
+        owner, sequence = self.route.send_call(PendingMessage(None, waiting))
+        envelope = (self.name, SENT, me.node, me.creation, me.serial, owner.fence, sequence, True)
+        content = (ENTITY if key else method, arguments, list(current_call_chain()), None)
         try:
-            return codec.decode(codec.encode(answer))
-        except (EncodeError, TooLarge, DecodeError):
-            raise returned(codec, answer)[1] from None  # type: ignore[misc]  # it fails in the same way
+            router.transport.post(owner.host, DirectCall((*envelope, *content, key, method)))
+        except (EncodeError, TooLarge):  # the usual way reports it
+            self.route.withdraw(sequence)
+            return NOT_INLINE
+        return waiting
+
+    def answered(self, sequence: int, kind: int, body: bytes) -> None:
+        """The reply to a call has arrived."""
+        if (message := self.route.answered(sequence)) is not None:
+            assert isinstance(message.body, PendingMessage) and message.body.caller is not None
+            self._answer(message.body.caller, kind, body)
 
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
@@ -297,19 +326,15 @@ class SingletonProxy:
             content: object = Call(
                 message.method, message.args, message.kwargs, message.chain, current_sender(), message.trace
             )
-            pending = PendingMessage(content, message if message.caller is not None else None)
+            pending = PendingMessage(content, message.caller)
             if message.method == ENTITY:
                 message.name_target(EntityTarget(self, message.args[0]), message.args[1])
             else:
                 message.name_target(self)
         else:
             pending = PendingMessage(Plain(message), None)
-        owner = self.route.label
-        if (
-            owner is not None
-            and owner.host.node != self.router.node.name
-            and self.route.phase is Phase.DIRECT
-        ):
+        owner = self.route.direct_to
+        if owner is not None and owner.host.node != self.router.node.name:
             pending.content = pack_content(self.router.codec, pending.content)
         self.router.transport.submit(self._route_message, pending)
 
@@ -328,7 +353,7 @@ class SingletonProxy:
             self.instead._route_message(pending)
             return
         self.report_lost_links()
-        effects = self.route.send(pending, call=pending.request is not None)
+        effects = self.route.send(pending, call=pending.caller is not None)
         if effects and type(effects[0]) is Send:  # the usual case, which changes nothing else
             self._send(effects[0])
         else:
@@ -344,14 +369,14 @@ class SingletonProxy:
         self.report_lost_links()
         route = self.route
         if isinstance(item, CallAnswer):
-            message = route.answered(item.sequence)
-            if message is not None:
-                self._answer(message, item)
+            self.answered(item.sequence, item.kind, item.body)
         elif isinstance(item, Bounce):
             message = item.parcel.message
             known = route.sent(message.sequence) if message.call else None
-            body = known.body if known is not None else PendingMessage(message.body, None)
-            self.perform(route.bounced(RoutedMessage(message.sequence, body, message.call)))
+            pending = known.body if known is not None else PendingMessage(None, None)
+            assert isinstance(pending, PendingMessage)
+            pending.content = message.body
+            self.perform(route.bounced(RoutedMessage(message.sequence, pending, message.call)))
         elif isinstance(item, Flushed):
             before, waited = route.label, route.phase is Phase.SWITCHING
             self.perform(route.flushed(item.token, item.owner, item.torn, alive=item.alive))
@@ -359,9 +384,8 @@ class SingletonProxy:
             if answered and before is not None and before != item.owner:
                 last = Flush(self.router.transport.pid, before.fence, CONFIRMED)
                 self.router.transport.send(before.host, self.name, last)
-            if (
-                item.alive and route.label == item.owner
-            ):  # calls have moved there, perhaps without a message from here
+            # Calls have moved there, perhaps without a message from here.
+            if item.alive and route.label == item.owner:
                 self.router.transport.watch(item.owner.host)
         elif isinstance(item, Lost):
             self.perform(route.lost(item.via))
@@ -390,23 +414,20 @@ class SingletonProxy:
                 self.router.transport.send(effect.owner.host, self.name, flush)
             else:
                 self._fail(effect)
+        refused: list[Fail] = []
         if self.route.phase in UNSETTLED:
             self.router.unsettled[self.name] = self
             if self.route.waiting and self._forbidden() is not None:
-                for effect in self.route.owner_forbidden():
-                    assert isinstance(effect, Fail)
-                    self._fail(effect)
+                refused += self.route.owner_forbidden()
         else:
             self.router.unsettled.pop(self.name, None)
         if self.freed or self.name in self.router.removed:
-            for effect in self.route.removed():
-                assert isinstance(effect, Fail)
-                self._fail(effect)
+            refused += self.route.removed()
         failure = self.router.directory.failure(self.name)
         if failure is not None and failure.tries >= PATIENT_TRIES:
-            for effect in self.route.refuse_calls():
-                assert isinstance(effect, Fail)
-                self._fail(effect)
+            refused += self.route.refuse_calls()
+        for effect in refused:
+            self._fail(effect)
         self.process.eased()
 
     def _forbidden(self) -> Exception | None:
@@ -445,17 +466,15 @@ class SingletonProxy:
                 effect.owner.host.node,
                 error,
             )
-            self.route.answered(message.sequence)
+            self.route.withdraw(message.sequence)
             pending.fail(RemoteError(*exception_parts(error)))
 
-    def _answer(self, message: RoutedMessage, answer: CallAnswer) -> None:
-        pending = message.body
-        assert isinstance(pending, PendingMessage) and pending.request is not None
-        value, error = decode_answer(self.router.codec, answer)
+    def _answer(self, caller: Caller, kind: int, body: bytes) -> None:
+        value, error = decode_answer(self.router.codec, kind, body)
         if error is None:
-            pending.request.reply(value)
+            caller.reply(value)
         else:
-            pending.request.fail(error)
+            caller.fail(error)
 
     def _fail(self, effect: Fail) -> None:
         pending = effect.message.body
@@ -505,15 +524,14 @@ class Router:
     ) -> None:
         """`add_partition(name)` has a partition run from now on, or returns the name of the one to use instead."""
         self.node = node
+        self.kernel = node.kernel
         self.codec = node.kernel.codec
         self.directory = directory
         self.transport = transport
         self._add_partition = add_partition
         self.find_local = find_local
         self._proxies: dict[bytes, SingletonProxy] = {}
-        self.removed: dict[
-            bytes, float
-        ] = {}  # singletons with a proxy that were removed, and when to free it
+        self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it
         self.last_number = 0  # of the routes that were freed; hosts may still remember it
         self._unsure: dict[bytes, float] = {}
         """Names that this node did not know, or not for certain, when they got a proxy; and that time."""
@@ -521,6 +539,8 @@ class Router:
         self.lost_links = LostLinks(node.runtime.clock, transport.submit, self._proxies)
         self.closed = False
         self._backlog = Backlog(node.runtime.clock)
+        transport.handlers[DirectCall] = partial(serve, node.kernel, transport, find_local)
+        transport.handlers[DirectAnswer] = self._answered
         self.codec.extend(SingletonRef, Code.SINGLETON_REF, lambda ref: ref.name, self._received_ref)
         self.codec.extend(EntityRef, Code.ENTITY_REF, lambda ref: [ref.name, ref.key], self._received_entity)
 
@@ -595,6 +615,11 @@ class Router:
         proxy = self._proxies.get(name)
         if proxy is not None:
             proxy.message_arrived(item)
+
+    def _answered(self, answer: DirectAnswer) -> None:
+        name, _, sequence, kind, body, _ = answer
+        if (proxy := self._proxies.get(name)) is not None:
+            proxy.answered(sequence, kind, body)
 
     def host_down(self, host: Pid) -> None:
         """The link to this host is lost."""

@@ -29,7 +29,7 @@ from quorate.core import (
 )
 
 from .delivery_machine import Bounce, Envelope, Flushed, Lost
-from .messages import CallAnswer, SingletonMessage, pack_content, teach
+from .messages import CallAnswer, DirectAnswer, DirectCall, SingletonMessage, pack_content, teach
 from .route_machine import RoutedMessage
 
 log = logging.getLogger("quorate.registry")
@@ -38,6 +38,8 @@ T = TypeVar("T")
 
 LINK_S = 5.0  # for a caller's node to make the link for which its replies wait
 REPLIES = (CallAnswer, Bounce, Flushed, Lost)  # what hosts send to routers
+
+Message = SingletonMessage | DirectCall | DirectAnswer
 
 
 class Reader(Protocol):
@@ -66,15 +68,17 @@ class SingletonTransport:
         self._reader = reader
         self._acts: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self.acting = False  # an action runs, so later ones wait
+        self.handlers: dict[type, Callable[[Any], object]] = {}
+        """By type: what handles the messages of the direct way, outside `submit`."""
         self._watched: dict[Pid, MonitorRef] = {}
         # By node: messages that wait for space in the link's send queue. They may be large states of thousands of
         # singletons. The link itself would be closed if it had to keep so much.
-        self._waiting: dict[str, deque[tuple[Pid, SingletonMessage]]] = {}
+        self._waiting: dict[str, deque[tuple[Pid, Message]]] = {}
         # By node: replies that wait for a link, because perhaps only the caller's node can make it.
         self._unlinked: dict[str, list[tuple[Pid, SingletonMessage]]] = {}
         self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._subscription = node.on_nodes(self._node_event)
-        self.pid = start_proxy(node.kernel, self._arrived, "singletons").pid
+        self.pid = start_proxy(node.kernel, self.arrived, "singletons").pid
 
     def submit(self, act: Callable[..., object], *args: Any) -> None:
         """Run `act(*args)` after the present action, and after everything that was submitted before."""
@@ -154,22 +158,23 @@ class SingletonTransport:
             self.submit(self._reader.not_sent, to, message.name)
             return
         self.watch(to)
+        self.post(to, message)
+
+    def post(self, to: Pid, message: Message) -> None:
+        """Send to a host that is watched. Raises as `send` does.
+
+        The sender is this transport, whichever process has caused the message, so that all messages keep their order.
+        """
         queue = self._waiting.get(to.node)
         if queue is not None:
-            self._kernel.codec.encode_attached(
-                [message], []
-            )  # raise `EncodeError` now, not when there is space
+            self._kernel.codec.encode_attached([message], [])  # raise `EncodeError` now, not later
             queue.append((to, message))
             return
         try:
-            self._write(to, message)
+            self._kernel.remote.send(to, message, WhenFull.REFUSE, self.pid)
         except Busy:
             self._waiting[to.node] = queue = deque([(to, message)])
             self.task(self._empty(to.node, queue))
-
-    def _write(self, to: Pid, message: SingletonMessage) -> None:
-        """Send as this transport, whichever process has caused it, so that all messages keep their order. Raises `Busy`."""
-        self._kernel.remote.send(to, message, WhenFull.REFUSE, self.pid)
 
     def watch(self, host: Pid) -> None:
         """Have `host_down` called when this host becomes unreachable."""
@@ -191,13 +196,13 @@ class SingletonTransport:
         packed = RoutedMessage(message.sequence, content, message.call)
         return Envelope(envelope.router, envelope.fence, packed)
 
-    async def _empty(self, node: str, queue: deque[tuple[Pid, SingletonMessage]]) -> None:
+    async def _empty(self, node: str, queue: deque[tuple[Pid, Message]]) -> None:
         """Send the waiting messages as space becomes available."""
         while queue:
             await self._kernel.remote.drained(queue[0][0], self.pid)
             try:
                 while queue:
-                    self._write(*queue[0])
+                    self._kernel.remote.send(*queue[0], WhenFull.REFUSE, self.pid)
                     queue.popleft()
             except Busy:
                 continue
@@ -207,9 +212,12 @@ class SingletonTransport:
         if self._waiting.get(node) is queue:
             del self._waiting[node]
 
-    def _arrived(self, message: object) -> None:
+    def arrived(self, message: object) -> None:
+        """Handle a message from another node."""
         if type(message) is SingletonMessage:
             self.submit(self._reader.message_arrived, message.name, message.item)
+        elif (handle := self.handlers.get(type(message))) is not None:
+            handle(message)
         else:
             log.warning("%s dropped a message of an unknown type", self.pid)
 

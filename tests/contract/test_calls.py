@@ -1,4 +1,4 @@
-"""A call behaves alike whether its object runs on the caller's node, where it takes the direct way, or on another."""
+"""A call behaves alike whether its object runs on the caller's node or on another, and whether it takes the direct way or not."""
 
 import asyncio
 import sys
@@ -8,7 +8,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import simulate
 
-from .stage import CLIENT, FIRST, KINDS, SECOND, staged, subject_of
+from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage, staged, subject_of
 
 BUDGET = {"singleton": 20, "partitioned": 24, "entity": 24}  # function calls
 
@@ -45,6 +45,33 @@ class Log(quorate.Singleton):
     async def hang(self):
         await asyncio.sleep(3)
 
+    async def add_and_wait(self, entry, wait_s):
+        self.add(entry)
+        await asyncio.sleep(wait_s)
+        return self.entries
+
+    @quorate.idempotent
+    async def wait(self, wait_s):
+        await asyncio.sleep(wait_s)
+        return "waited"
+
+    def never_reply(self):
+        return self.caller().later()
+
+    async def ask(self, other):
+        try:
+            return await other.call(Log.echo, 1)
+        except quorate.CallCycle:
+            return "cycle"
+
+
+class Relay(quorate.GenServer):
+    async def ask(self, other):
+        return await other.call(Log.ask, quorate.Ref.of(self))
+
+    def echo(self, value):
+        return value
+
 
 def run(via, story):
     async def main():
@@ -78,9 +105,10 @@ def test_results_are_copies_and_errors_are_the_same(via):
     run(via, story)
 
 
-def test_calls_and_casts_keep_their_order_while_the_object_leaves_the_callers_node_and_returns():
+@pytest.mark.parametrize("via", [FIRST, CLIENT])
+def test_calls_and_casts_keep_their_order_while_the_object_leaves_its_node_and_returns(via):
     async def story(stage, one, ref):
-        singletons, sent = stage.sim.node(FIRST).singletons, 0
+        singletons, sent = stage.sim.node(via).singletons, 0
         for worker in (SECOND, FIRST):
             moving = asyncio.ensure_future(singletons.move(stage.owned_as(one), stage.sim.full(worker)))
             there = 0
@@ -94,7 +122,80 @@ def test_calls_and_casts_keep_their_order_while_the_object_leaves_the_callers_no
                 await asyncio.sleep(0.002)
             await moving
 
-    run(FIRST, story)
+    run(via, story)
+
+
+def test_a_remote_call_neither_overtakes_nor_is_overtaken():
+    async def story(stage, one, ref):
+        with pytest.raises(quorate.CallTimeout):
+            await ref.within(0.1).call(Log.add_and_wait, 0, 1)
+        ref.cast(Log.add, 1)
+        assert await ref.call(Log.add, 2) == [0, 1, 2]
+        calls = [
+            asyncio.ensure_future(ref.call(Log.add_slowly if n % 3 else Log.add, n)) for n in range(3, 9)
+        ]
+        await asyncio.sleep(0)
+        ref.cast(Log.add, 9)
+        assert await asyncio.gather(*calls) == [list(range(n + 1)) for n in range(3, 9)]
+        ref.cast(Log.echo, bytes(1_000_000))  # what follows it waits in the link's queue
+        ref.cast(Log.add, 10)
+        assert await ref.call(Log.add, 11) == list(range(12))
+
+    run(CLIENT, story)
+
+
+def test_a_remote_call_runs_once_if_its_link_is_lost_unless_it_is_idempotent():
+    async def story(stage, one, ref):
+        async def disturbed(call):
+            calling = asyncio.ensure_future(call)
+            await asyncio.sleep(0.1)
+            stage.sim.reset(CLIENT, FIRST)
+            return await calling
+
+        with pytest.raises(quorate.NodeDown) as raised:
+            await disturbed(ref.call(Log.add_and_wait, 1, 0.5))
+        assert raised.value.outcome == "unknown"
+        assert await ref.call(Log.add, 2) == [1, 2]
+        assert await disturbed(ref.call(Log.wait, 0.5)) == "waited"
+
+    run(CLIENT, story)
+
+
+@pytest.mark.parametrize("via", [FIRST, CLIENT])
+def test_a_cycle_of_calls_is_detected(via):
+    async def story(stage, one, ref):
+        relay = await stage.sim.node(via).start(Relay)
+        assert await ref.call(Log.ask, relay) == 1
+        assert await relay.call(Relay.ask, ref) == "cycle"
+        assert await ref.call(Log.ask, ref) == "cycle"
+
+    run(via, story)
+
+
+@on_stage(Log)
+async def test_a_draining_node_replies_to_the_calls_that_it_has_begun(stage):
+    await stage.tell("echo", 0)
+    owed = asyncio.ensure_future(stage.ask("never_reply"))
+    await stage.sim.run_for(0.1)
+    begun = asyncio.ensure_future(stage.ask("add_and_wait", 1, 1))
+    await stage.sim.run_for(0.1)
+    waiting = asyncio.ensure_future(stage.ask("add", 2))
+    await stage.sim.stop(FIRST)
+    assert await begun == stage.all_are([1])
+    assert await waiting == stage.all_are([1, 2])
+    assert await owed == stage.all_are(quorate.CalleeExited)
+
+
+@on_stage(Log)
+async def test_a_node_that_has_lost_its_lease_neither_finishes_nor_begins_a_call(stage):
+    await stage.each(lambda one: stage.call(one, "echo", 0, via=SECOND))
+    begun = [stage.call(one, "add_and_wait", 1, 60, via=SECOND) for one in stage.subjects]
+    await stage.sim.run_for(0.1)
+    stage.sim.cut(FIRST, CLIENT)
+    for error in await asyncio.gather(*begun, return_exceptions=True):
+        assert isinstance(error, quorate.CalleeExited | quorate.NodeDown) and error.outcome == "unknown"
+    await stage.each(lambda one: stage.call(one, "echo", 0, via=SECOND))
+    assert [stage.owner(one) for one in stage.subjects] == [SECOND] * len(KINDS)
 
 
 def test_a_local_call_stays_within_its_budget_of_function_calls():

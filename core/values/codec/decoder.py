@@ -142,7 +142,7 @@ class Decoder:
     def decode_call(self, data: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Decode the arguments that `encode_call` encoded."""
         args, kwargs = checked(self.decode(data), list, dict)
-        if not all(type(key) is str for key in kwargs):
+        if kwargs and not all(type(key) is str for key in kwargs):
             raise DecodeError("the names of keyword arguments must be strings")
         return args, kwargs
 

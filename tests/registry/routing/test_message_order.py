@@ -2,11 +2,12 @@
 
 `World` is the network, the store and the singleton in one; every node has a `Route` and a `Delivery`. Links
 deliver in order; a lost link drops everything in transit, in both directions. Each node applies the store's
-events at its own time.
+events at its own time. A call on a steady route takes the direct way: if the singleton is idle, it does not pass `Delivery`.
 """
 
 from collections import defaultdict, deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -24,7 +25,7 @@ from quorate.registry.routing.delivery_machine import (
     Forward,
     Lost,
 )
-from quorate.registry.routing.route_machine import Fail, Failure, Phase, Route, Send
+from quorate.registry.routing.route_machine import Fail, Failure, Phase, Route, RoutedMessage, Send
 
 NODES = 3
 Body = tuple[int, int]
@@ -36,6 +37,11 @@ def host_of(node: int) -> Pid:
 
 def node_of(host: Pid) -> int:
     return int(host.node[1:])
+
+
+@dataclass
+class Direct:
+    envelope: Envelope
 
 
 class World:
@@ -52,6 +58,7 @@ class World:
         self.answered: set[Body] = set()
         self.failed: dict[Body, Failure] = {}
         self.handled: list[Body] = []
+        self.begun_on_arrival: list[Body] = []
         self.delivery = [Delivery(host_of(node)) for node in range(NODES)]
         self.route = [Route(self.reachability(node)) for node in range(NODES)]
 
@@ -104,12 +111,25 @@ class World:
         body = (node, self.sent[node])
         if call:
             self.calls.add(body)
-        self.routed(node, self.route[node].send(body, call=call))
+        if call and self.route[node].steady:
+            owner, sequence = self.route[node].send_call(body)
+            envelope = Envelope(host_of(node), owner.fence, RoutedMessage(sequence, body, True))
+            self.transmit(node, node_of(owner.host), Direct(envelope))
+        else:
+            self.routed(node, self.route[node].send(body, call=call))
 
     def receive(self, a: int, b: int) -> None:
         if not self.channels[a, b]:
             return
         message = self.channels[a, b].popleft()
+        if isinstance(message, Direct):
+            message = message.envelope
+            if self.acting() == b and self.delivery[b].owned == message.fence and not self.queue[b]:
+                assert isinstance(message.message.body, tuple)
+                self.handled.append(message.message.body)
+                self.begun_on_arrival.append(message.message.body)
+                self.transmit(b, a, message.message.sequence)
+                return
         if isinstance(message, Envelope | Flush):
             self.delivered(b, self.delivery[b].arrived(message))
         elif isinstance(message, Bounce):
@@ -229,6 +249,15 @@ class World:
             self.routed(a, self.route[a].host_up(host_of(b)))
             self.routed(b, self.route[b].host_up(host_of(a)))
 
+    def converse(self, node: int) -> None:
+        """Make a call, and deliver all that is in transit between its node and the owner. That makes the route steady."""
+        self.send(node, True)
+        if (owner := self.acting()) is not None:
+            while self.channels[node, owner] or self.channels[owner, node] or self.queue[owner]:
+                self.receive(node, owner)
+                self.handle()
+                self.receive(owner, node)
+
     # The end
 
     def settle(self) -> None:
@@ -278,6 +307,7 @@ CALM = st.one_of(
     st.tuples(st.just("apply"), node_numbers),
     st.tuples(st.just("apply"), node_numbers),
     st.tuples(st.just("handle")),
+    st.tuples(st.just("converse"), node_numbers),
     st.tuples(st.just("move"), node_numbers),
     st.tuples(st.just("renew")),
 )
@@ -296,9 +326,12 @@ TORN = st.one_of(
 )
 
 
-def run(steps: list[tuple[object, ...]]) -> World:
+def run(steps: list[tuple[object, ...]], steady: bool) -> World:
     world = World()
     world.change(host_of(0))
+    for node in range(NODES * steady):
+        world.apply(node)
+        world.converse(node)
     actions: dict[str, Callable[..., None]] = {
         "crash": lambda: world.stop(lapse=False),
         "lapse": lambda: world.stop(lapse=True),
@@ -314,31 +347,31 @@ def run(steps: list[tuple[object, ...]]) -> World:
 
 
 @settings(max_examples=400)
-@given(st.lists(CALM, max_size=80))
+@given(st.lists(CALM, max_size=80), st.booleans())
 def test_planned_moves_lose_nothing_repeat_nothing_and_keep_the_order_of_each_sender(
-    steps: list[tuple[object, ...]],
+    steps: list[tuple[object, ...]], steady: bool
 ) -> None:
-    world = run(steps)
+    world = run(steps, steady)
     assert set(world.handled) == world.everything()
     assert not world.failed
 
 
 @settings(max_examples=400)
-@given(st.lists(STORMY, max_size=80))
+@given(st.lists(STORMY, max_size=80), st.booleans())
 def test_messages_that_a_crashed_or_lapsed_owner_did_not_handle_reach_its_successor_in_order(
-    steps: list[tuple[object, ...]],
+    steps: list[tuple[object, ...]], steady: bool
 ) -> None:
-    world = run(steps)
+    world = run(steps, steady)
     assert set(world.handled) == world.everything()
     assert not world.failed
 
 
 @settings(max_examples=600)
-@given(st.lists(TORN, max_size=80))
+@given(st.lists(TORN, max_size=80), st.booleans())
 def test_lost_links_may_lose_messages_but_never_reorder_or_repeat_them_and_every_call_ends(
-    steps: list[tuple[object, ...]],
+    steps: list[tuple[object, ...]], steady: bool
 ) -> None:
-    run(steps)
+    run(steps, steady)
 
 
 def scenario(*steps: tuple[object, ...]) -> World:
@@ -365,6 +398,45 @@ def test_what_its_router_gave_up_never_arrives_behind_what_followed_it() -> None
     world.receive(0, 1)
     world.handle()
     assert world.handled == [(2, 2)]
+
+
+def test_a_route_is_steady_from_the_first_reply_of_an_owner_until_it_loses_that_owner() -> None:
+    world = scenario(
+        ("converse", 2), ("converse", 2), ("cut", 2, 0), ("heal", 2, 0), ("converse", 2), ("converse", 2)
+    )
+    assert len(world.handled) == 4 and world.begun_on_arrival == [(2, 2), (2, 4)]
+
+
+def test_what_its_router_gave_up_never_arrives_behind_a_call_on_the_direct_way() -> None:
+    """Message 2 is forwarded slowly. Message 3 takes the usual way, which makes the new owner refuse it."""
+    world = scenario(
+        ("converse", 2),
+        ("send", 2, False),
+        ("receive", 2, 0),
+        ("move", 1),
+        ("apply", 1),
+        ("apply", 2),
+        ("cut", 2, 0),
+    )
+    world.converse(2)
+    world.converse(2)
+    world.receive(0, 1)
+    world.handle()
+    assert world.handled == [(2, 1), (2, 3), (2, 4)] and world.begun_on_arrival == [(2, 4)]
+
+
+def test_a_call_on_the_direct_way_fails_if_its_reply_is_lost_while_a_flush_waits() -> None:
+    world = scenario(("converse", 2), ("send", 2, True), ("receive", 2, 0))
+    world.routed(2, world.route[2].owner_seen(Owner(host_of(1), 2), 2))
+    world.receive(2, 0)
+    world.channels[0, 2].clear()
+    world.delivered(0, world.delivery[0].host_down(host_of(2)))  # the router notices the loss later
+    world.move(1)
+    world.apply(1)
+    world.receive(0, 1)
+    world.receive(1, 2)
+    world.routed(2, world.route[2].host_down(host_of(0)))
+    assert world.begun_on_arrival == [(2, 2)] and world.failed == {(2, 2): Failure.UNKNOWN}
 
 
 def test_a_call_whose_answer_was_lost_on_a_link_that_its_router_did_not_think_of_fails() -> None:

@@ -102,6 +102,29 @@ class Slow(Ledger):
         await sleep(self.clock, duration_s)
         return "done"
 
+    def compute(self) -> None:
+        self.clock.advance(0.02)
+
+
+def test_a_burst_of_slow_calls_from_another_node_is_spread_over_turns_of_the_loop() -> None:
+    async def main() -> None:
+        async with Singles("ab") as singles:
+            clock = Slow.clock = singles.clock
+            for node in singles.nodes.values():
+                node.exports.export(Slow)
+            refs = [await singles["b"].get(Name(Slow, number), pin=singles.full("a")) for number in range(10)]
+            for number, ref in enumerate(refs):
+                await singles.runs_on(number, "a")
+                await ref.call(Slow.compute)
+            calls = asyncio.gather(*(ref.call(Slow.compute) for ref in refs))
+            while not calls.done():
+                before = clock.monotonic()
+                await asyncio.sleep(0)
+                assert clock.monotonic() - before < 0.1
+            await calls
+
+    run(main())
+
 
 def test_a_call_that_has_moved_with_its_singleton_fails_if_the_link_to_the_new_owner_is_lost() -> None:
     async def main() -> None:
@@ -115,7 +138,7 @@ def test_a_call_that_has_moved_with_its_singleton_fails_if_the_link_to_the_new_o
             await turns(5)
             await singles["c"].move("x", singles.full("b"))
             [proxy] = singles["d"]._router._proxies.values()
-            owner = singles["b"]._host.pid
+            owner = next(one.host for one in singles["b"].members() if one.node == singles.full("b"))
             await singles.until(lambda: proxy.route.phase is Phase.DIRECT and label_of(proxy) == owner)
             singles.wire.cut(singles.full("b"), singles.full("d"))
             await singles.clock.pass_time(5.0)
@@ -190,25 +213,23 @@ def test_calls_wait_while_no_link_with_the_owner_can_be_made() -> None:
     run(main())
 
 
-def test_thousands_of_singletons_learn_of_lost_links_in_slices_and_after_those_that_are_called() -> None:
+def test_thousands_of_routes_learn_of_lost_links_in_slices_and_after_those_that_are_called() -> None:
     async def main() -> None:
         async with Singles("ab") as singles:
             here, ref = singles["b"], await called(singles, "b")
             for number in range(3000):
-                name = encode_name(("other", number))
-                here._router.proxy(name)
-                here._host.runner(name)
+                here._router.proxy(encode_name(("other", number)))
             for number in range(5):
                 here._transport.submit(here.host_down, Pid(f"gone{number}@127.0.0.1:1", 1, 1))
-            assert len(here._host.lost_links._unaware) > 2500 < len(here._router.lost_links._unaware)
+            assert len(here._router.lost_links.unaware) > 2500
             singles.wire.cut(singles.full("a"), singles.full("b"))
             singles.wire.join_all()
             call = asyncio.ensure_future(ref.within(None).call(Ledger.add, 1))
             await turns(15)
             assert call.done()
-            assert here._host.lost_links._unaware and here._router.lost_links._unaware
+            assert here._router.lost_links.unaware
             await turns(60)
-            assert not here._host.lost_links._unaware and not here._router.lost_links._unaware
+            assert not here._router.lost_links.unaware
 
     run(main())
 
