@@ -25,7 +25,7 @@ class Proxy(Cell):
     It ignores exit signals. It exits with its node, or by `stop_process`.
     """
 
-    __slots__ = ("_accept", "_error", "_waiting")
+    __slots__ = ("_accept", "_error", "_waiting", "_waiting_bytes")
 
     def __init__(
         self,
@@ -34,21 +34,23 @@ class Proxy(Cell):
         accept: Accept,
         label: str,
         waiting: Callable[[], int],
-        limit: int,
-        error: type[MailboxFull] = MailboxFull,
+        limit: MailboxLimit | None,
+        error: type[MailboxFull],
+        waiting_bytes: Callable[[], int],
     ) -> None:
         super().__init__(kernel, pid, Context(), label)
         self._accept = accept
         self._waiting = waiting
+        self._waiting_bytes = waiting_bytes
         self._error = error
-        self.limit = MailboxLimit(limit, "refuse") if limit else None
+        self.limit = limit
 
     def accept(self, message: object) -> None:
         if self.state == ALIVE:
             limit = self.limit
             if (
                 limit is None
-                or (size := self._waiting()) < limit.messages
+                or ((size := self._waiting()) < limit.messages and self._waiting_bytes() < limit.size_bytes)
                 or self.kernel.mailboxes.admits(self, limit, message, size, self._error)
             ):
                 self._accept(message)
@@ -68,6 +70,9 @@ class Proxy(Cell):
     def waiting(self) -> int:
         return self._waiting()
 
+    def waiting_bytes(self) -> int:
+        return self._waiting_bytes()
+
     def eased(self) -> None:
         """Report that fewer messages are waiting than before."""
         if self.kernel.mailboxes.over_limit:
@@ -82,12 +87,16 @@ def start_proxy(
     waiting: Callable[[], int] = lambda: 0,
     limit: int = 0,
     error: type[MailboxFull] = MailboxFull,
+    waiting_bytes: Callable[[], int] = lambda: 0,
+    limit_bytes: int = 256 * 1024 * 1024,
 ) -> Proxy:
     """Start a proxy on this node. `accept` must not raise.
 
-    `waiting` returns how many messages the callback has not handled yet. While there are `limit` or more (0: no
-    limit), the proxy refuses messages as a full mailbox does, and calls raise `error`. Call `eased` when there are fewer.
+    `waiting` returns how many messages the callback has not handled yet, and `waiting_bytes` their size. While there are `limit`
+    or more (0: no limits), or `limit_bytes`, the proxy refuses messages as a full mailbox does, and calls raise `error`. Call
+    `eased` when there are fewer.
     """
-    cell = Proxy(kernel, kernel.new_pid(), accept, label, waiting, limit, error)
+    limits = MailboxLimit(limit, "refuse", limit_bytes) if limit else None
+    cell = Proxy(kernel, kernel.new_pid(), accept, label, waiting, limits, error, waiting_bytes)
     kernel.adopt(cell)
     return cell

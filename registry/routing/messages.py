@@ -12,7 +12,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.core import Code, Codec, DecodeError, Exports, Pid, decode_result, encode_error, portable, record
+from quorate.core import (
+    Code,
+    Codec,
+    DecodeError,
+    EncodeError,
+    Exports,
+    Pid,
+    TooLarge,
+    decode_result,
+    encode_error,
+    portable,
+    record,
+)
 from quorate.registry.errors import DoesNotStart
 from quorate.registry.records.singleton_records import Owner
 
@@ -319,6 +331,21 @@ def pack_content(codec: Codec, content: object) -> object:
     if isinstance(content, Plain):
         return PackedPlain(codec.encode(content.message))
     return content
+
+
+def size_of(codec: Codec, content: object) -> int:
+    """The bytes of a message's content when it is encoded. 0 if it cannot be, which only an owner on the same node accepts."""
+    if isinstance(content, PackedCall | PackedPlain):
+        return len(content.arguments if isinstance(content, PackedCall) else content.message)
+    assert isinstance(content, Call | Plain)
+    parts = [*content.args, dict(content.kwargs)] if isinstance(content, Call) else [content.message]
+    attachments: list[bytes] = []
+    try:
+        return len(codec.encode_attached(parts, attachments)) + sum(map(len, attachments))
+    except TooLarge as error:
+        return error.size_bytes
+    except EncodeError:
+        return 0
 
 
 def unpack_content(codec: Codec, content: object) -> Call | Plain:

@@ -20,12 +20,14 @@ Every method returns the effects to perform, in order.
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
+from typing import Any
 
 from quorate.core import Pid, record
 from quorate.registry.records.singleton_records import Owner
 
 FLUSHES = 20  # without a reply, before a route gives up the old path if there is a new owner
 HELD_LIMIT = 10_000  # messages; the proxy refuses more than that
+HELD_LIMIT_BYTES = 64 * 1024 * 1024
 
 
 @record(frozen=True, slots=True)
@@ -87,6 +89,7 @@ class Route:
 
     `linked` says whether there is a link with a host, and causes one to be made if there is none. The loss of a link that
     it has found must be reported to `host_down`. Sequences and tokens begin `after` those of any earlier route of the name.
+    `weigh(body)` is the size of a message that has to wait.
     """
 
     __slots__ = (
@@ -104,12 +107,18 @@ class Route:
         "_sequence",
         "_settled_at",
         "_token",
+        "_weigh",
         "direct_to",
         "steady",
+        "waiting_bytes",
     )
 
-    def __init__(self, linked: Callable[[Pid], bool], after: int = 0) -> None:
+    def __init__(
+        self, linked: Callable[[Pid], bool], after: int = 0, weigh: Callable[[Any], int] = lambda _: 0
+    ) -> None:
         self._linked = linked
+        self._weigh = weigh
+        self.waiting_bytes = 0
         self._phase = Phase.IDLE
         self._owner: Owner | None = None  # the owner according to the store, as last seen
         self._owner_revision = 0  # the store's revision at which that was true
@@ -165,6 +174,7 @@ class Route:
             assert self._label is not None
             return [self._send(body, call)]
         self._held.append((body, call))
+        self.waiting_bytes += self._weigh(body)
         return []
 
     def send_call(self, body: object) -> tuple[Owner, int]:
@@ -188,6 +198,7 @@ class Route:
             del self._bounced[message.sequence]
         refused += [RoutedMessage(0, body, call) for body, call in self._held if call]
         self._held = deque((body, call) for body, call in self._held if not call)
+        self.waiting_bytes -= sum(self._weigh(message.body) for message in refused)
         return [Fail(message, failure) for message in refused]
 
     def sent(self, sequence: int) -> RoutedMessage | None:
@@ -231,6 +242,7 @@ class Route:
         if message.call and self._in_flight.pop(message.sequence, None) is None:
             return []  # it has failed already
         self._bounced[message.sequence] = message
+        self.waiting_bytes += self._weigh(message.body)
         return self._switch() if self._phase is Phase.DIRECT else []
 
     def flushed(self, token: int, owner: Owner, torn: int = 0, *, alive: bool) -> list[Effect]:
@@ -306,10 +318,16 @@ class Route:
         self.direct_to = self._label if phase is Phase.DIRECT else None
 
     def _fail_waiting(self, failure: Failure) -> list[Fail]:
-        waiting = [*self._bounced.values(), *(RoutedMessage(0, body, call) for body, call in self._held)]
+        return [Fail(message, failure) for message in self._take_waiting()]
+
+    def _take_waiting(self) -> list[RoutedMessage]:
+        """Remove all messages that wait, and return them in order."""
+        waiting = [self._bounced[sequence] for sequence in sorted(self._bounced)]
+        waiting += [RoutedMessage(0, body, call) for body, call in self._held]
         self._bounced.clear()
         self._held.clear()
-        return [Fail(message, failure) for message in waiting]
+        self.waiting_bytes = 0
+        return waiting
 
     def _owner_is_label(self) -> bool:
         return self._owner is not None and self._label is not None and self._owner.fence == self._label.fence
@@ -366,11 +384,4 @@ class Route:
             return []
         self._label = owner
         self._enter(Phase.DIRECT)
-        effects: list[Effect] = []
-        for sequence in sorted(self._bounced):
-            message = self._bounced[sequence]
-            effects.append(self._send(message.body, message.call))
-        self._bounced.clear()
-        while self._held:
-            effects.append(self._send(*self._held.popleft()))
-        return effects
+        return [self._send(message.body, message.call) for message in self._take_waiting()]

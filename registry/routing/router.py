@@ -64,8 +64,20 @@ from .messages import (
     Plain,
     decode_answer,
     pack_content,
+    size_of,
 )
-from .route_machine import HELD_LIMIT, Effect, Fail, Failure, Phase, Route, RoutedMessage, Send, SendFlush
+from .route_machine import (
+    HELD_LIMIT,
+    HELD_LIMIT_BYTES,
+    Effect,
+    Fail,
+    Failure,
+    Phase,
+    Route,
+    RoutedMessage,
+    Send,
+    SendFlush,
+)
 from .transport import SingletonTransport
 
 UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or a link
@@ -195,11 +207,12 @@ class EntityRef(SingletonRef[S_co]):
 class PendingMessage:
     """A message of this node that waits or is in flight, and its caller if it is a call. A `DirectCall` keeps no content."""
 
-    __slots__ = ("caller", "content")
+    __slots__ = ("caller", "content", "size_bytes")
 
     def __init__(self, content: object, caller: Caller | None) -> None:
         self.content = content
         self.caller = caller
+        self.size_bytes: int | None = None  # known once it has had to wait
 
     def fail(self, error: CallError) -> None:
         if self.caller is not None:
@@ -232,7 +245,7 @@ class SingletonProxy:
         self.router = router
         self.name = name
         self.term = decode_name(name)
-        self.route = Route(router.linked, router.last_number)
+        self.route = Route(router.linked, router.last_number, router.weigh)
         self.freed = False
         # Gets all messages, because the class of this partition has another identity.
         self.instead: SingletonProxy | None = None
@@ -243,6 +256,8 @@ class SingletonProxy:
             waiting=lambda: (self.instead or self).route.waiting,
             limit=HELD_LIMIT,
             error=SingletonOverloaded,
+            waiting_bytes=lambda: (self.instead or self).route.waiting_bytes,
+            limit_bytes=HELD_LIMIT_BYTES,
         )
 
     def __str__(self) -> str:
@@ -676,6 +691,11 @@ class Router:
             return False
         self.transport.watch(host)
         return True
+
+    def weigh(self, pending: PendingMessage) -> int:
+        if pending.size_bytes is None:
+            pending.size_bytes = size_of(self.codec, pending.content)
+        return pending.size_bytes
 
     def member(self, host: Pid) -> Member | None:
         return self.directory.members.get(host.node)

@@ -198,6 +198,28 @@ async def test_a_node_that_has_lost_its_lease_neither_finishes_nor_begins_a_call
     assert [stage.owner(one) for one in stage.subjects] == [SECOND] * len(KINDS)
 
 
+@pytest.mark.parametrize("via", [FIRST, CLIENT])
+def test_the_messages_that_wait_for_an_owner_are_limited_in_bytes(via):
+    async def story(stage, one, ref):
+        if one.kind != "singleton":
+            return
+        singletons, mebibyte = stage.sim.node(via).singletons, bytes(2**20)
+        await singletons.pause(one.key)
+        await asyncio.sleep(1)
+        for _ in range(64):
+            ref.cast(Log.echo, mebibyte)
+        with pytest.raises(quorate.Busy, match="67108864 bytes"):
+            ref.cast(Log.add, "refused")
+        with pytest.raises(quorate.MailboxFull) as raised:
+            await ref.call(Log.add, "refused")
+        assert raised.value.outcome == "no"
+        await singletons.resume(one.key)
+        await asyncio.sleep(2)
+        assert await ref.within(60).call(Log.add, "accepted") == ["accepted"]
+
+    run(via, story)
+
+
 def test_a_local_call_stays_within_its_budget_of_function_calls():
     async def story(stage, one, ref):
         calls = []

@@ -60,7 +60,7 @@ class World:
         self.handled: list[Body] = []
         self.begun_on_arrival: list[Body] = []
         self.delivery = [Delivery(host_of(node)) for node in range(NODES)]
-        self.route = [Route(self.reachability(node)) for node in range(NODES)]
+        self.route = [Route(self.reachability(node), weigh=lambda _: 3) for node in range(NODES)]
 
     def reachability(self, node: int) -> Callable[[Pid], bool]:
         return lambda host: self.linked(node, node_of(host))
@@ -341,6 +341,7 @@ def run(steps: list[tuple[object, ...]], steady: bool) -> World:
         action = actions.get(str(name)) or getattr(world, str(name))
         action(*arguments)
         world.check_order()
+        assert all(route.waiting_bytes == 3 * route.waiting for route in world.route)
     world.settle()
     world.check_end()
     return world
