@@ -16,26 +16,41 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, cast
 
-from quorate.core import Codec, DecodeError, Pid, ProcessControl, ResultLost, TooLarge, encode_value
+from quorate.core import (
+    CalleeExited,
+    Codec,
+    DecodeError,
+    Pid,
+    ProcessControl,
+    ResultLost,
+    TooLarge,
+    encode_value,
+)
 from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
+from quorate.registry.records.keys import decode_name
 
 from .messages import ANSWER, DirectAnswer, DirectCall, encode_failure
 from .transport import SingletonTransport
+
+MOVED = "handed_over"  # the exit reason of a process whose object runs elsewhere now
 
 FindLocal = Callable[[bytes, int, bytes], ProcessControl | None]
 """By the name of a shard, the fence of its ownership and a key: the object, if it runs here and no message waits for it to."""
 
 
 class Encoding:
-    """Stands in for the future of an inline call that is not over, and passes its reply to `give(kind, body)`."""
+    """Stands in for the future of an inline call to the object `name` that is not over. Passes its reply to `give(kind, body)`."""
 
-    __slots__ = ("_codec", "_give")
+    __slots__ = ("_codec", "_give", "_name")
 
-    def __init__(self, codec: Codec, inline: PendingCall, give: Callable[[int, bytes], object]) -> None:
+    def __init__(
+        self, codec: Codec, name: bytes, inline: PendingCall, give: Callable[[int, bytes], object]
+    ) -> None:
         self._codec = codec
+        self._name = name
         self._give: Callable[[int, bytes], object] | None = give
         future, inline.future = inline.future, cast("asyncio.Future[Any]", self)
         if not future.done():
@@ -54,6 +69,9 @@ class Encoding:
             give(*encode_value(self._codec, value))
 
     def set_exception(self, error: Exception) -> None:
+        if isinstance(error, CalleeExited) and error.reason == MOVED:
+            text = f"{decode_name(self._name)!r} has moved before it replied to the call, so the outcome is unknown"
+            error = CalleeExited(text, MOVED)
         if (give := self._give) is not None:
             self._give = None
             give(*encode_failure(self._codec, error))
@@ -98,6 +116,6 @@ def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, 
             )
 
     if type(answer) is PendingCall:
-        Encoding(codec, answer, give)
+        Encoding(codec, key or name, answer, give)
     else:
         give(*encode_value(codec, answer))

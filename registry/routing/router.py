@@ -303,7 +303,7 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
-        Encoding(codec, answer, partial(self._answer, waiting))
+        Encoding(codec, key or self.name, answer, partial(self._answer, waiting))
         return waiting
 
     def _send_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
