@@ -86,6 +86,7 @@ def test_the_ledger_survives_the_death_of_its_node(tmp_path: pathlib.Path) -> No
             node.communicate()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", ["pool.py", "connection.py", "ledger.py a"])
 def test_an_example_says_which_port_is_in_use_and_what_to_do(program: str, tmp_path: pathlib.Path) -> None:
     name, *arguments = program.split()
@@ -103,6 +104,7 @@ def test_an_example_says_which_port_is_in_use_and_what_to_do(program: str, tmp_p
     assert re.fullmatch(rf".* cannot listen on 127.0.0.1, port {port}: .* another port\n", ran.stderr)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", ["pool.py", "connection.py", "ledger.py", "chat.py"])
 def test_an_example_says_what_is_wrong_with_its_arguments(program: str) -> None:
     ran = subprocess.run(
@@ -237,6 +239,7 @@ def chats() -> Iterator[ExitStack]:
         yield stack
 
 
+@pytest.mark.long
 def test_the_chat_shows_itself() -> None:
     ran = subprocess.run(
         [sys.executable, "-W", "error", "-X", "dev", str(CHAT), "demo", str(chat_ports())],

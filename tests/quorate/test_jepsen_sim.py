@@ -187,6 +187,7 @@ def test_of_many_seeds_only_those_that_fail_have_a_page(
 # -- shrinking ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_what_fails_is_made_smaller_saved_and_repeated(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -305,6 +306,7 @@ def test_what_is_left_out_is_as_in_a_spec() -> None:
 # -- as a process ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("children_take_sigint")
 @pytest.mark.parametrize("jobs", ["1", "2"])
 def test_ctrl_c_ends_it_and_says_how_far_it_got(jobs: str, tmp_path: Path) -> None:
@@ -324,6 +326,7 @@ def test_ctrl_c_ends_it_and_says_how_far_it_got(jobs: str, tmp_path: Path) -> No
     assert json.loads((tmp_path / "out/results.json").read_text())["interrupted"] is True
 
 
+@pytest.mark.long
 def test_a_terminal_of_80_columns_is_not_overflown() -> None:
     ours, theirs = os.openpty()
     termios.tcsetwinsize(theirs, (24, 80))

@@ -27,6 +27,7 @@ def test_no_schedule_breaks_an_invariant(size: int) -> None:
         run(size, seed, 800)
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None, database=None, derandomize=True)
 @given(st.sampled_from([3, 5]), st.integers(0, 1 << 16), actions)
 def test_no_list_of_actions_breaks_an_invariant(size: int, seed: int, schedule: list[Action]) -> None:

@@ -529,6 +529,7 @@ def test_the_machine_does_what_the_naive_model_does(script: list[Command]) -> No
     compare_with_the_model(script)
 
 
+@pytest.mark.long
 def test_the_machine_does_what_the_naive_model_does_in_long_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_module, "SWEEP_KEYS", 1)
     happened = Counter[str]()
@@ -547,6 +548,7 @@ def test_a_restored_machine_goes_on_exactly_as_the_one_it_was_taken_from(
     restored_goes_on_like_the_original(script, at)
 
 
+@pytest.mark.long
 def test_a_restored_machine_goes_on_exactly_through_long_scripts() -> None:
     for seed in range(200):
         restored_goes_on_like_the_original(strategies.random_script(seed, 60), seed)

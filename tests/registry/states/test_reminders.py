@@ -119,6 +119,7 @@ def test_a_reminder_can_set_itself_again(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_reminder_that_raises_is_repeated_after_growing_delays(entity: bool) -> None:
     async def main() -> None:
@@ -186,6 +187,7 @@ def test_a_clock_that_was_far_ahead_does_not_delay_a_reminder(when: str, moves: 
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("jump_s", [-100, 3000])
 def test_a_reminder_at_a_time_goes_by_the_clock_when_that_is_set(jump_s: int) -> None:
     async def main() -> None:

@@ -39,7 +39,9 @@ def filled(entity):
 
 
 @both
-@pytest.mark.parametrize("recorded", [True, False], ids=["recorded", "of an earlier version"])
+@pytest.mark.parametrize(
+    "recorded", [True, pytest.param(False, marks=pytest.mark.long)], ids=["recorded", "of an earlier version"]
+)
 def test_another_cluster_is_refused_until_it_takes_over(entity, recorded):
     database = filled(entity)
     if not recorded:

@@ -153,7 +153,7 @@ def test_every_acknowledged_change_survives_crashes_cuts_and_new_disks(seed: int
     simulate(main)
 
 
-@pytest.mark.parametrize("store", ["raft", "pysyncobj"])
+@pytest.mark.parametrize("store", ["raft", pytest.param("pysyncobj", marks=pytest.mark.long)])
 def test_a_replica_below_the_floor_copies_while_writes_go_on_and_is_not_ready_before(store: str) -> None:
     if store == "pysyncobj":
         pytest.importorskip("pysyncobj")
@@ -291,7 +291,9 @@ def test_a_read_of_many_pages_never_mixes_two_writes() -> None:
     simulate(main)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))]
+)
 def test_a_copy_from_changing_replicas_is_exact_whenever_it_is_whole(seed: int) -> None:
     draw = random.Random(seed)
     records: list[KeyValue] = []
@@ -326,6 +328,7 @@ def test_a_copy_from_changing_replicas_is_exact_whenever_it_is_whole(seed: int) 
         database.close()
 
 
+@pytest.mark.long
 def test_a_drain_waits_for_a_voter_that_copies() -> None:
     async def main() -> None:
         async with cluster() as sim:

@@ -118,7 +118,7 @@ def test_a_deposed_leader_extends_no_session_of_those_who_are_with_it() -> None:
     run_virtual(main())
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
 def test_clocks_that_run_apart_as_far_as_allowed_do_not_let_two_believe(seed: int) -> None:
     """The holder's clock is as slow, and the other clocks are as fast, as `Timing.drift` allows."""
 

@@ -209,6 +209,7 @@ def test_what_a_node_knows_is_never_older_than_it_says() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_twenty_thousand_transactions_in_one_turn_are_all_done_in_order() -> None:
     async def main() -> None:
         async with World() as world:
