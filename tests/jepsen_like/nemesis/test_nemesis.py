@@ -1,7 +1,7 @@
 """Every kind of fault, on a simulated cluster: it has an effect, it is undone, and its record is correct."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -68,7 +68,16 @@ async def syncs_succeed(sim: Simulation, nodes: Sequence[str]) -> None:
         file.close()
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "rot-snapshot"])
+def all_kinds() -> Iterator[Any]:
+    """All but the first kind of each group are left to `make long`."""
+    groups = set()
+    for name, kind in KINDS.items():
+        if name != "rot-snapshot":
+            yield pytest.param(name, marks=[pytest.mark.long] if kind.group in groups else [])
+            groups.add(kind.group)
+
+
+@pytest.mark.parametrize("kind", list(all_kinds()))
 def test_each_kind_bites_and_is_undone(kind: str) -> None:
     async def body(sim: Simulation) -> None:
         before = state_of_faults(sim)
@@ -403,6 +412,7 @@ def test_heal_all_ends_whatever_is_under_way(seed: int) -> None:
     on_a_cluster(body, seed=seed)
 
 
+@pytest.mark.long
 def test_disks_rot_on_a_minority_at_most_and_the_others_go_on() -> None:
     async def body(sim: Simulation) -> None:
         plan = [Fault(float(at), "rot-log", 0.5, (f"n{at + 1}",), float(at)) for at in range(5)]

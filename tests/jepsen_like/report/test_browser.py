@@ -76,6 +76,7 @@ def test_the_script_of_the_page_runs_without_an_error(record: RunRecord, tmp_pat
 @pytest.mark.skipif(
     BROWSER is None, reason="no Chromium or Chrome is installed: the page's script cannot be run"
 )
+@pytest.mark.long
 def test_a_link_to_a_span_of_time_shows_that_span(tmp_path: pathlib.Path) -> None:
     record = synthetic_run(300)
     dom = document(record, tmp_path, "#from=10&to=20.5&find=f:whereis")

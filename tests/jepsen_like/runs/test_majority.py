@@ -58,6 +58,7 @@ def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
     assert "n1:9000, which was down or stuck all that time, still has a session" in verdict.problems[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "plan",
     [

@@ -39,7 +39,7 @@ def test_the_same_spec_gives_the_same_run() -> None:
     assert run(replace(SPEC, seed=12)).trace_hash != first.trace_hash
 
 
-@pytest.mark.parametrize("hash_seed", ["0", "4711"])
+@pytest.mark.parametrize("hash_seed", ["0", pytest.param("4711", marks=pytest.mark.long)])
 def test_another_process_with_other_hashes_gives_the_same_run(hash_seed: str) -> None:
     told = subprocess.run(
         [sys.executable, "-c", HASH_IT],
