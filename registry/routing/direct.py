@@ -14,6 +14,7 @@ release. So moves, lost links and lost leases need nothing of their own here.
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
+from functools import partial
 from typing import Any, cast
 
 from quorate.core import (
@@ -102,20 +103,18 @@ def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, 
     if answer is NOT_INLINE:
         transport.arrived(call.as_usual())
         return
-
-    def give(kind: int, body: bytes) -> None:
-        try:
-            transport.post(
-                Pid(router_node, creation, serial), DirectAnswer((name, ANSWER, sequence, kind, body, True))
-            )
-        except TooLarge as error:  # for the link, whose limit may be lower than the codec's
-            give(
-                *encode_failure(
-                    codec, ResultLost(f"the call was carried out, but its result cannot be sent: {error}")
-                )
-            )
-
+    give = partial(_reply, transport, codec, Pid(router_node, creation, serial), name, sequence)
     if type(answer) is PendingCall:
         Encoding(codec, key or name, answer, give)
     else:
         give(*encode_value(codec, answer))
+
+
+def _reply(
+    transport: SingletonTransport, codec: Codec, router: Pid, name: bytes, sequence: int, *reply: object
+) -> None:
+    try:
+        transport.post(router, DirectAnswer((name, ANSWER, sequence, *reply, True)))
+    except TooLarge as error:  # for the link, whose limit may be lower than the codec's
+        lost = ResultLost(f"the call was carried out, but its result cannot be sent: {error}")
+        transport.post(router, DirectAnswer((name, ANSWER, sequence, *encode_failure(codec, lost), True)))

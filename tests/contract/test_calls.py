@@ -8,7 +8,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import simulate
 
-from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage, staged, subject_of
+from .stage import CLIENT, FIRST, KINDS, SECOND, THIRD, on_stage, staged, subject_of
 
 BUDGET = {"singleton": 20, "partitioned": 24, "entity": 24}  # function calls
 
@@ -54,6 +54,9 @@ class Log(quorate.Singleton):
     async def wait(self, wait_s):
         await asyncio.sleep(wait_s)
         return "waited"
+
+    def zeros(self, size_bytes):
+        return bytes(size_bytes)
 
     def never_reply(self):
         return self.caller().later()
@@ -159,6 +162,19 @@ def test_a_remote_call_runs_once_if_its_link_is_lost_unless_it_is_idempotent():
         assert await disturbed(ref.call(Log.wait, 0.5)) == "waited"
 
     run(CLIENT, story)
+
+
+@on_stage(Log)
+async def test_a_call_or_result_that_is_too_large_for_its_link_fails_alone(stage):
+    stage.sim.configure(THIRD, links=quorate.LinkConfig(message_limit_bytes=100_000))
+    await stage.start(THIRD)
+    for one in stage.subjects:
+        assert await stage.call(one, "add", 1, via=THIRD) == [1]
+        with pytest.raises(quorate.ResultLost):
+            await stage.call(one, "zeros", 200_000, via=THIRD)
+        with pytest.raises(quorate.RemoteError, match="TooLarge"):
+            await stage.call(one, "add", bytes(200_000), via=THIRD)
+        assert await stage.call(one, "add", 2, via=THIRD) == [1, 2]
 
 
 @pytest.mark.parametrize("via", [FIRST, CLIENT])
