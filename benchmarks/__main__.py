@@ -10,6 +10,7 @@ from rich.console import Console
 
 from . import (
     actors,
+    calls,
     cluster,
     dashboard,
     failover,
@@ -36,6 +37,8 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "failover": cluster.failover,
     "watchdog": failover.run,
     "singletons": singletons.run,
+    "objects": singletons.objects,
+    "calls": calls.run,
     "simulation": simulation.run_all,
     "linear": linear.run,
     "members": members.run,

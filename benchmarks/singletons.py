@@ -1,19 +1,24 @@
 """Singletons and entities on real processes: starts, a join, a failover, moves, calls, and a rolling deploy.
 
     python -m benchmarks singletons
+    python -m benchmarks objects       # on one node: calls beside Erlang's, and entities beside those of the last release
 
 This process is a member without singletons, and makes all calls. The nodes are started by `quorate node`, with the preset `lan`.
 casty, xoscar (see `peers.py`) and Erlang's `global` are measured where they do the same.
 """
 
 import asyncio
+import gc
+import io
 import json
 import os
 import subprocess
 import sys
+import tarfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, TypeVar
@@ -23,11 +28,13 @@ from quorate import Name, Node, Pid, Ref
 from quorate.hashing import Ring
 
 from . import erlang, hashing
+from .actors_measure import resident
 from .etcd import free_ports
 from .peers import CALLS, CLIENTS, ENTITIES, ROUNDS, SYSTEMS
 from .table import Row, measured
 
 COOKIE = "only-for-this-benchmark"
+RELEASE = "9c7a5bea"  # the commit that entities are compared with
 SINGLETONS = 10_000
 DEPLOYED = 1_000  # singletons in the rolling deploy
 QUIET_S = 8.0  # without a move, after which the cluster counts as balanced
@@ -36,8 +43,10 @@ FIGURES = {  # that other systems have too: the title and the unit
     "local": ("a call by name, to the same node", "µs"),
     "remote": ("a call by name, to another node", "µs"),
     "local_ratio": ("a call by name, to the same node, compared", "times by pid"),
+    "local_rate": ("calls in sequence, to the same node", "/s"),
     "remote_ratio": ("a call by name, to another node, compared", "times by pid"),
     "activations": ("activations of entities, with their callers on one node", "/s"),
+    "memory": ("memory of a running entity", "bytes"),
     "start": (f"start {SINGLETONS:,} singletons", "s"),
 }
 
@@ -66,6 +75,16 @@ class Cell(quorate.Singleton[tuple[int, int, bytes]]):
         return self.pid, self.count, self.starts
 
 
+class Plain(quorate.GenServer):
+    """What a call to a `Cell` is compared with: a server without a name or a lease."""
+
+    count = 0
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+
 class Cluster:
     """Three voters, and members that come and go."""
 
@@ -74,24 +93,15 @@ class Cluster:
             f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", free_ports(3), strict=True)
         ]
         self.processes: dict[str, asyncio.subprocess.Process] = {}
-        self.node = Node("client@127.0.0.1", cookie=COOKIE, cluster=self.voters, weight=0)
+        self.node = Node("client@127.0.0.1", cookie=COOKIE, cluster=self.voters, weight=0, exports=[Plain])
         self._folder = folder
         self._log = log
 
     async def start(self, name: str, *options: str) -> None:
         joins = ["--voters", ",".join(self.voters), "--data-dir", str(self._folder / name[0])]
         self.processes[name] = await asyncio.create_subprocess_exec(
-            *(
-                sys.executable,
-                "-m",
-                "quorate",
-                "node",
-                "--name",
-                name,
-                "--export",
-                f"{__name__}:Cell",
-                *options,
-            ),
+            *(sys.executable, "-m", "quorate", "node", "--name", name, *options),
+            *("--export", f"{__name__}:Cell", "--export", f"{__name__}:Plain"),
             *(joins if name in self.voters else ["--cluster", ",".join(self.voters)]),
             env={**os.environ, "QUORATE_COOKIE": COOKIE},
             stdout=asyncio.subprocess.DEVNULL,
@@ -199,29 +209,75 @@ def figure(name: str, system: str, rounds: list[float], note: str = "") -> Row:
 
 
 async def call_cost(node: Node, ref: Ref[Cell], where: str) -> list[Row]:
-    async def calls(target: Ref[Cell]) -> None:
+    async def calls(call: Callable[[], Awaitable[int]]) -> None:
         for _ in range(CALLS):
-            await target.call(Cell.add)
+            await call()
 
-    by_pid = node.ref((await ref.call(Cell.facts))[0], Cell)
-    rounds = [(await seconds(calls(ref)), await seconds(calls(by_pid))) for _ in range(ROUNDS)]
+    there = (await ref.call(Cell.facts))[0].node
+    plain = await (node.start(Plain) if there == node.name else node.start_on(there, Plain))
+    by_name, by_pid = partial(ref.call, Cell.add), partial(plain.call, Plain.add)
+    rounds = [(await seconds(calls(by_name)), await seconds(calls(by_pid))) for _ in range(ROUNDS)]
     return [
         figure(where, "quorate", [1e6 * name_s / CALLS for name_s, _ in rounds]),
         figure(f"{where}_ratio", "quorate", [name_s / pid_s for name_s, pid_s in rounds]),
     ]
 
 
-async def alone() -> list[Row]:
+async def local_calls() -> list[Row]:
+    async with Node("alone@127.0.0.1", cookie=COOKIE, exports=[Cell]) as node:
+        cost, ratio = await call_cost(node, await node.singleton(Name(Cell, "cell")), "local")
+    return [cost, ratio, figure("local_rate", "quorate", [1e6 / us for us in cost.rounds], "a singleton")]
+
+
+async def entities(rounds: int) -> dict[str, list[float]]:
+    """The figures `activations` and `memory` for each round. The second one needs a process that has done nothing else."""
+    figures: dict[str, list[float]] = {"activations": [], "memory": []}
     async with Node("alone@127.0.0.1", cookie=COOKIE, exports=[Cell]) as node:
 
         async def activate(number: int) -> None:
             keys = range(number * ENTITIES, (number + 1) * ENTITIES)
             await each(lambda key: node.entity(Cell, key).within(LIMIT_S).call(Cell.add), keys)
 
-        cost = await call_cost(node, await node.singleton(Name(Cell, "cell")), "local")
         await activate(0)  # and the partitions
-        rates = [ENTITIES / await seconds(activate(1 + number)) for number in range(ROUNDS)]
-    return [*cost, figure("activations", "quorate", rates)]
+        for number in range(rounds):
+            gc.collect()
+            before = resident()
+            figures["activations"].append(ENTITIES / await seconds(activate(1 + number)))
+            gc.collect()
+            figures["memory"].append((resident() - before) / ENTITIES)
+    return figures
+
+
+async def alone() -> list[Row]:
+    return [*await local_calls(), figure("activations", "quorate", (await entities(ROUNDS))["activations"])]
+
+
+def beside_release() -> list[Row]:
+    """`entities` of this code and of `RELEASE`. They take turns, and each round has a new process."""
+    here = Path(__file__).resolve().parent
+    program = f"import json, quorate, {__name__} as b; print(json.dumps(quorate.run(b.entities(1))))"
+    archive = subprocess.run(
+        ["git", "archive", RELEASE, ":!benchmarks"], cwd=here.parent, capture_output=True, check=False
+    )
+    with TemporaryDirectory() as folder:
+        trees = {"quorate": here.parent}
+        if archive.returncode:
+            print(f"{RELEASE} was not measured, because this is no clone that has it", file=sys.stderr)
+        else:
+            trees[RELEASE] = Path(folder)
+            with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+                files.extractall(folder, filter="data")
+            (Path(folder) / here.name).symlink_to(here)
+        rounds = [
+            (system, json.loads(subprocess.check_output([sys.executable, "-c", program], cwd=tree)))
+            for _ in range(ROUNDS)
+            for system, tree in trees.items()
+        ]
+    return [
+        figure(name, system, [figures[name][0] for one, figures in rounds if one == system])
+        for name in ("activations", "memory")
+        for system in trees
+    ]
 
 
 async def moves() -> list[Row]:
@@ -265,7 +321,12 @@ async def many() -> list[Row]:
             "times its share",
             note=f"it has {len(there):,}",
         ),
-        Row("that node is killed: all answer elsewhere", "quorate", failover_s, "s after its lease"),
+        Row(
+            f"that node is killed: its {share:,.0f} answer elsewhere",
+            "quorate",
+            failover_s,
+            "s after its lease",
+        ),
     ]
 
 
@@ -313,13 +374,22 @@ def peer(system: str) -> list[Row]:
     return [figure(name, system, rounds, f"Python {python}") for name, rounds in figures.items()]
 
 
-async def erlang_global() -> list[Row]:
+async def erlang_global(count: int = SINGLETONS) -> list[Row]:
     if not erlang.installed():
         print("Erlang's global was not measured: erl is not installed", file=sys.stderr)
         return []
-    figures = await erlang.server_figures(ROUNDS, CALLS, SINGLETONS)
+    figures = await erlang.server_figures(ROUNDS, CALLS, count)
     note = "not durable, not restarted"
-    return [figure(name, "Erlang global", rounds, note) for name, rounds in figures.items()]
+    rates = [1e6 * ratio / us for us, ratio in zip(figures["local"], figures["local_ratio"], strict=True)]
+    by_pid = figure("local_rate", "Erlang", rates, "gen_server:call to a pid")
+    return [*(figure(name, "Erlang global", rounds, note) for name, rounds in figures.items()), by_pid]
+
+
+def objects() -> list[Row]:
+    ours = quorate.run(local_calls()) or []
+    titles = {row.benchmark for row in ours}
+    erlangs = [row for row in quorate.run(erlang_global(1)) or () if row.benchmark in titles]
+    return [*ours, *erlangs, *beside_release()]
 
 
 def run() -> list[Row]:
