@@ -422,7 +422,7 @@ class Registry:
         items, _ = await names.snapshot(self._prefix(prefix), timeout_s)
         entries: list[Entry] = []
         async for some in slices(items, SLICE):
-            entries += [self._unqualified(entry) for _, item in some if (entry := names.living(item))]
+            entries += [entry for _, item in some if (entry := self._unqualified(names.living(item)))]
         return entries
 
     def peek_names(self, prefix: str = "", *, scope: Scope = "strong") -> Cached[list[Entry]]:
@@ -449,9 +449,7 @@ class Registry:
             raise ConfigError(f"limit must be from 1 to {PAGE_LIMIT}, not {limit}")
         names: Any = self._scopes[scope_of(None, scope)]
         items = await names.page(self._prefix(prefix), after or b"", limit + 1, timeout_s)
-        entries = [
-            self._unqualified(entry) for _, item in items[:limit] if (entry := names.living(item)) is not None
-        ]
+        entries = [entry for _, item in items[:limit] if (entry := self._unqualified(names.living(item)))]
         return Page(entries, items[limit - 1][0] if len(items) > limit else None)
 
     def watch(self, prefix: str = "", *, scope: Scope = "strong") -> Changes[Entry]:

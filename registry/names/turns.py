@@ -19,7 +19,7 @@ class Line:
     __slots__ = ("_key", "_lines", "_waiting", "seen")
 
     def __init__(self, lines: dict[bytes, "Line"], key: bytes) -> None:
-        self.seen = (0, 0)
+        self.seen: tuple[int, int] = (0, 0)
         self._lines = lines
         self._key = key
         self._waiting: deque[asyncio.Future[None]] | None = None  # made when it is needed
