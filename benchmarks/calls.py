@@ -1,7 +1,7 @@
 """The Python function calls of one operation: `python -m benchmarks calls`. Unlike a time, a count hardly depends on the machine.
 
 A voter and a member run in this process, so a count includes both sides. Each resumption of a coroutine counts as a call. A figure is
-the median of many operations, which leaves out the work that timers cause now and then.
+the least of many operations, because timers add calls to some of them, and to most on a busy machine.
 """
 
 import sys
@@ -17,9 +17,9 @@ from quorate import Name, Node, Ref
 
 from .etcd import free_ports
 from .singletons import COOKIE, Cell, Plain
-from .table import Row, median
+from .table import Row
 
-WARM_UP, COUNTED = 10, 51  # operations
+WARM_UP, COUNTED = 10, 100  # operations
 BUDGETS = {
     "local call to a singleton": 20,
     "local call to an entity": 24,
@@ -48,7 +48,7 @@ async def function_calls(operation: Callable[[], Awaitable[object]]) -> float:
             await operation()
         finally:
             sys.setprofile(None)
-    return median(counts[WARM_UP:])
+    return min(counts[WARM_UP:])
 
 
 @asynccontextmanager
