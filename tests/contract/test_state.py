@@ -231,8 +231,23 @@ async def strike(stage, event, moment):
         await calls
 
 
-@pytest.mark.parametrize("moment", MOMENTS, ids=named)
-@pytest.mark.parametrize("event", EVENTS, ids=named)
+def case(*values, quick):
+    return pytest.param(*values, marks=[] if quick else [pytest.mark.long])
+
+
+QUICK = {  # by moment: the events that `make test` runs. `make long` runs the others
+    at_rest: (move, pause, full_restart, idle, renamed_class),
+    in_a_message: (move, sigterm, kill, cut, short_pause, crash, pause_and_resume),
+    in_a_message_that_outlasts_all_patience: (move, sigterm, pause_and_resume),
+    in_a_save: (move, kill, pause, cut, full_restart, idle, crash),
+}
+
+
+@pytest.mark.parametrize(
+    ("event", "moment"),
+    [case(event, moment, quick=event in QUICK[moment]) for event, moment in product(EVENTS, MOMENTS)],
+    ids=named,
+)
 def test_the_state_survives(event, moment):
     async def story(stage):
         await strike(stage, event, moment)
@@ -290,10 +305,7 @@ SECOND_EVENTS = (
 
 @pytest.mark.parametrize(
     ("event", "moment", "then"),
-    [
-        pytest.param(*case, marks=[] if case[:2] == (pause, in_a_save) else [pytest.mark.long])
-        for case in product(NEW_OWNER, MOMENTS, SECOND_EVENTS)
-    ],
+    [case(*one, quick=one[:2] == (pause, in_a_save)) for one in product(NEW_OWNER, MOMENTS, SECOND_EVENTS)],
     ids=named,
 )
 def test_the_state_survives_a_second_event(event, moment, then):
@@ -332,8 +344,15 @@ def test_retire_deletes_the_state_for_good(moment):
     play(story)
 
 
-@pytest.mark.parametrize("then", [idle, move, sigterm, crash], ids=named)
-@pytest.mark.parametrize("after_s", [0.01, 0.15, 0.25, 0.35])
+@pytest.mark.parametrize(
+    ("after_s", "then"),
+    [
+        case(after_s, then, quick=row == column)
+        for row, after_s in enumerate([0.01, 0.15, 0.25, 0.35])
+        for column, then in enumerate([idle, move, sigterm, crash])
+    ],
+    ids=lambda value: getattr(value, "__name__", None),
+)
 def test_a_retire_that_has_begun_is_completed_although_it_is_cancelled(after_s, then):
     async def story(stage):
         disk = stage.sim.disk(CLIENT)

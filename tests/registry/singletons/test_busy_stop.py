@@ -94,8 +94,12 @@ def test_no_state_is_lost_because_it_had_to_wait_for_the_others(event: str, kind
 
 @pytest.mark.parametrize(
     ("kind", "costly"),
-    [(kind, "hand_over") for kind in (Costly, Working, Waiting, Entity)]
-    + [(kind, "encoding") for kind in (Costly, Entity)],
+    [
+        (Waiting, "hand_over"),
+        (Entity, "encoding"),
+        *(pytest.param(kind, "hand_over", marks=pytest.mark.long) for kind in (Costly, Working, Entity)),
+        pytest.param(Costly, "encoding", marks=pytest.mark.long),
+    ],
 )
 def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
     kind: type[Costly], costly: str, monkeypatch: pytest.MonkeyPatch

@@ -514,7 +514,8 @@ def test_a_damaged_file_of_parked_states_is_read_up_to_the_damage_and_kept(
     async def main() -> None:
         records = [encode_parked(ParkedState(b"s%d" % n, 7, "a@h:1", b"state")) for n in range(3)]
         whole = b"".join(records)
-        for bad in (whole[:-1], whole + b"x", whole[:-1] + bytes([whole[-1] ^ 1]), b"rubbish"):
+        altered = whole.replace(b"s2", b"s3")  # which only its checksum shows
+        for bad in (whole[:-1], whole + b"x", altered, b"rubbish"):
             disk = MemoryDisk()
             disk.open("parked/states.log", create=True).append(bad)
             parking = Parking(disk)

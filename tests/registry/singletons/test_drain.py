@@ -148,7 +148,9 @@ def test_when_all_nodes_stop_the_states_of_one_without_a_disk_are_kept(later_s: 
 
 
 @pytest.mark.parametrize(("later_s", "sync_s"), [(0, 0.001), (2, 0.001), (0, 0.15)])
-@pytest.mark.parametrize("owner", ["n1", "n2", "n3"])
+@pytest.mark.parametrize(
+    "owner", ["n1", *(pytest.param(other, marks=pytest.mark.long) for other in ("n2", "n3"))]
+)
 def test_when_all_voters_stop_the_store_gets_the_states_of_the_slowest(
     owner: str, later_s: float, sync_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:

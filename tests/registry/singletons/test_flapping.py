@@ -97,6 +97,16 @@ def parked(sim: Simulation) -> list[int]:
     return [sim.node(short).singletons.parked() for short in sim.names]
 
 
+async def settled(sim: Simulation) -> None:
+    """Wait until all sessions are back, and all parked states are taken in."""
+    await sim.run_for(8)
+    for _ in range(60):
+        if not any(parked(sim)):
+            break
+        await sim.run_for(1)
+    await sim.run_for(1)
+
+
 @pytest.mark.parametrize("fault", ["cut off", "paused"])
 def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(fault: str) -> None:
     """The store has recorded that the state arrived, so the old owner deletes it. The new owner does not know that
@@ -121,7 +131,7 @@ def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(
             await sim.run_for(7)
             assert recorded.count == 1
             sim.heal()
-            await sim.run_for(30)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1}
             assert parked(sim) == [0, 0, 0]
 
@@ -156,7 +166,7 @@ def test_the_history_does_not_grow_when_owners_leave_nothing() -> None:
             ref = await begun(sim, "n2")
             sizes = set()
             for _ in range(6):
-                await sim.run_for(20)
+                await sim.run_for(4)
                 assert owner(sim) == sim.full("n2")
                 history = sim.node("n1").store.peek(HISTORIES + encode_name("tally")).value
                 assert history is not None
@@ -191,7 +201,7 @@ def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -
             n2.kernel.stop_process(process, "kill")
             await sim.run_for(1.5)
             sim.heal()
-            await sim.run_for(53)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1}
 
     simulate(main)
@@ -259,7 +269,7 @@ def test_what_a_cut_off_owner_has_reconciled_does_not_count_twice(back_s: float)
             await sim.run_for(6)
             await ref.within(20).call(Tally.mark, "c")
             sim.heal()
-            await sim.run_for(60)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1, "b": 1, "c": 1}
             assert parked(sim) == [0, 0, 0]
 
@@ -282,7 +292,7 @@ def test_a_state_is_offered_again_to_an_owner_that_moved_away_before_it_dealt_wi
             await moved(sim, "n1")
             with suppress(QuorateError):
                 await working
-            await sim.run_for(60)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1, "b": 1}
             assert parked(sim) == [0, 0, 0]
 
@@ -348,7 +358,7 @@ def test_a_reconcile_that_was_broken_off_is_no_refusal(monkeypatch: pytest.Monke
             sim.heal()
             await sim.run_for(2.5)
             sim.pause("n1", 5)
-            await sim.run_for(60)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1, "b": 1}
             assert parked(sim) == [0, 0, 0]
 
@@ -369,9 +379,9 @@ def test_a_busy_owner_does_not_hold_up_what_is_offered_to_others(monkeypatch: py
             await sim.run_for(8)
             for ref in refs:
                 await ref.within(20).call(Tally.mark, "after")
-            working = [asyncio.ensure_future(ref.within(200).call(Tally.work, 100)) for ref in refs[:2]]
+            working = [asyncio.ensure_future(ref.within(200).call(Tally.work, 13)) for ref in refs[:2]]
             sim.heal()
-            await sim.run_for(30)
+            await sim.run_for(10)
             assert await refs[2].call(Tally.read) == {"before": 1, "after": 1}
             await asyncio.gather(*working)
 
@@ -396,7 +406,7 @@ def test_what_is_in_a_checkpoint_of_reconcile_is_not_offered_again(monkeypatch: 
             await sim.run_for(8)
             await ref.within(20).call(Tally.mark, "b")
             sim.heal()
-            await sim.run_for(60)
+            await settled(sim)
             assert await ref.within(20).call(Tally.read) == {"a": 1, "b": 1}
             assert parked(sim) == [0, 0, 0]
 

@@ -133,6 +133,19 @@ def test_a_call_that_began_beside_a_job_that_is_cut_off_can_finish(
     run(main())
 
 
+def test_no_job_begins_while_a_paused_singleton_waits_for_its_last_call() -> None:
+    async def main() -> None:
+        async with Singles("ab") as singles:
+            (ref, here, _), event = await started(singles), asyncio.Event()
+            ref.cast(Ledger.wait, event)
+            await singles[here].pause("x")
+            await singles.clock.pass_time(5.0)
+            assert len(Jobs.ran) == 1 and singles.owner("x") == here
+            event.set()
+
+    run(main())
+
+
 class Feed(Ledger):
     """Its `run` always raises on the first node that starts it."""
 

@@ -26,6 +26,7 @@ from tests.registry.support import (
     Singles,
     limit_disk,
     next_write,
+    only_new_objects,
     shrink,
     tables_with,
     to_node,
@@ -371,11 +372,11 @@ def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: p
     run(main())
 
 
+@only_new_objects()
 def test_the_source_has_nothing_to_wait_for_after_the_singleton_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def main() -> None:
-        before = tables_with("x")
         async with started() as nodes:
             nodes.slow_disk(monkeypatch, "b")
             await nodes.moved("b")
@@ -387,7 +388,7 @@ def test_the_source_has_nothing_to_wait_for_after_the_singleton_is_removed(
             nodes.go.set()
             await nodes.soon(removed)
             await nodes.wait(15)
-            assert draining.done() and tables_with("x") <= before
+            assert draining.done() and tables_with("x") == 0
 
     run(main())
 

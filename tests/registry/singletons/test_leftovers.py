@@ -10,7 +10,15 @@ from quorate.registry import HostConfig
 from quorate.registry.records.keys import ENTITIES
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
 from tests.registry.states.support import cluster, find, move, owner
-from tests.registry.support import Ledger, MemoryDisk, Messages, Singles, shrink, tables_with
+from tests.registry.support import (
+    Ledger,
+    MemoryDisk,
+    Messages,
+    Singles,
+    only_new_objects,
+    shrink,
+    tables_with,
+)
 from tests.support import run
 
 
@@ -23,6 +31,7 @@ class Errand(quorate.Singleton[None]):
 
 
 @pytest.mark.parametrize("how", ["remove", "retire"])
+@only_new_objects()
 def test_a_removed_singleton_leaves_nothing_in_memory_and_its_references_stay_usable(how):
     async def main():
         async with cluster(Errand) as sim:

@@ -247,7 +247,7 @@ def test_owners_that_nobody_used_leave_nothing_in_the_way_of_a_state_that_could_
     simulate(main)
 
 
-@pytest.mark.parametrize("size", [300_000, 2_000_000])
+@pytest.mark.parametrize("size", [pytest.param(300_000, marks=pytest.mark.long), 2_000_000])
 def test_a_node_that_has_stopped_is_not_needed_when_the_next_owner_fails_to_start(size: int) -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -391,13 +391,13 @@ def test_an_owner_that_works_by_itself_reconciles_and_loses_nothing() -> None:
         async with Simulation(seed=5, nodes=3, exports=[Poller]) as sim:
             await sim.run_for(2)
             await sim.node("n1").singletons.get(Name(Poller, "poller"), pin=sim.full("n3"))
-            await sim.run_for(20)
+            await sim.run_for(10)
             sim.isolate("n3")
-            await sim.run_for(20)
+            await sim.run_for(10)
             sim.heal()
-            await sim.run_for(20)
+            await sim.run_for(8)
             ref = await sim.node("n1").singletons.get(Name(Poller, "poller"))
-            assert (await ref.within(20).call(Poller.read))[0] > 45
+            assert (await ref.within(20).call(Poller.read))[0] > 22
             assert len(Ledger.offered) == 1
 
     simulate(main)
@@ -422,6 +422,8 @@ def test_a_state_that_reconcile_refuses_is_set_aside_after_some_tries(
             sim.heal()
             Ledger.starts = 0
             for _ in range(60):
+                if "not offered" in caplog.text:
+                    break
                 try:
                     await ref.within(5).call(Grim.post_durably, 1)
                 except QuorateError:
