@@ -110,7 +110,7 @@ etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its member
 planted: $(READY) ## bugs planted in the library, one by one: the simulation finds each, or this fails
 	@$(BIN)/python -m tests.planted --write
 
-mutants: $(READY) ## deliberate bugs in Raft and in processes, one by one; the tests catch each, or this fails
+mutants: $(READY) ## deliberate bugs in Raft, processes and the registry, one by one; the tests catch each, or this fails
 	@$(BIN)/python -m tests.mutants
 
 format: $(READY)
