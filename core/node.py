@@ -456,20 +456,11 @@ class ProcessNode:
         """Call `callback(NodeUp | NodeLost)` when a link is made or lost. Its exceptions are logged."""
         return self.lowlevel.on_nodes(callback)
 
-    # -- forwarders: these members of `lowlevel` are also here; `aliases.py` adds the others ----------------
+    # -- a forwarder: this member of `lowlevel` is also here; `aliases.py` adds the others ----------------
 
     @property
     def kernel(self) -> Kernel:
         return self._kernel or self.lowlevel.kernel
-
-    def reaches(self, node: str, creation: int) -> bool:
-        return self.lowlevel.reaches(node, creation)
-
-    def link_problem(self, node: str) -> LinkError | None:
-        return self.lowlevel.link_problem(node)
-
-    def link_forbidden(self, node: str) -> LinkError | None:
-        return self.lowlevel.link_forbidden(node)
 
 
 async def _begun(cell: ServerCell) -> Pid:

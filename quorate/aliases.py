@@ -64,6 +64,9 @@ def install_in_registry(registry: Any) -> None:
     for kind in (registry.Registry, registry.Singletons):
         _port(kind, "__init__", "store", _store)
     _port(registry.Singletons, "__init__", "disk", _disk)
+    events = "want_changed partitioned_changed place_changed owner_changed failure_changed members_changed"
+    parts = registry.singletons.parts.Parts
+    _behind(registry.Singletons, "_parts", parts, f"message_arrived host_down not_sent node_up {events}")
 
 
 def install_in_harness(harness: Any) -> None:
@@ -145,7 +148,8 @@ def _install_nodes() -> None:
         node,
         "lowlevel",
         LowLevel,
-        "link_up link_down needs not_reached client on_channel send_channel control forward",
+        "link_up link_down needs not_reached client on_channel send_channel control forward "
+        "reaches link_problem link_forbidden",
     )
     _set(node, "handlers", property(lambda self: self.lowlevel.handlers))
     _member(node, "outward", "describe_process")

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypeVar, cast
 
 from quorate.consensus import (
     SNAPSHOT_AFTER_BYTES,
@@ -43,6 +43,7 @@ from quorate.core import (
     GenServer,
     Lane,
     LinkConfig,
+    LinkListener,
     Links,
     LinkStats,
     NodeName,
@@ -497,7 +498,7 @@ class Node(ProcessNode):
             creation=self.creation,
             cookie=settings.cookie,
             tls=settings.tls,
-            listener=self.lowlevel,
+            listener=cast(LinkListener, self),  # a subclass may override what it forwards to `lowlevel`
             seeds=settings.seeds,
             # Nodes that share an etcd find each other there.
             discovery=None if isinstance(settings.setup.engine, EtcdAddress) else settings.discovery,

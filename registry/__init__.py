@@ -4,12 +4,6 @@ import sys as _sys
 
 from quorate import aliases as _aliases
 
-from .entities.durable import Durable
-from .entities.only_one import only_one
-from .entities.schedule import cron, every
-from .entities.singleton import Parked, Singleton, factory
-from .entities.stored_state import StoredState, Table
-from .entities.versions import Versioned
 from .errors import (
     ClaimLost,
     ConflictLost,
@@ -37,11 +31,17 @@ from .names.name_ref import NameRef
 from .names.registration import Entry, Name
 from .names.registry import Page, Registered, Registry
 from .namespace import Namespace
+from .objects.durable import Durable
+from .objects.only_one import only_one
+from .objects.schedule import cron, every
+from .objects.singleton import Parked, Singleton, factory
+from .objects.stored_state import StoredState, Table
+from .objects.versions import Versioned
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
 from .routing.router import idempotent
-from .singletons.context import HostConfig
+from .shards.site import HostConfig
 from .singletons.service import Singletons
 from .states.address import state_store
 from .states.port import Fence, StateStore

@@ -25,7 +25,6 @@ from quorate.core import (
     CallTimeout,
     MailboxFull,
     NodeDown,
-    NoProcess,
     Pid,
     QuorateError,
 )
@@ -137,7 +136,3 @@ class StaleFence(SingletonError):
 
 class SingletonConflict(SingletonError):
     """A singleton, perhaps of another class, has the name. Use that singleton, or choose another name."""
-
-
-class Removed(NoProcess):
-    """A partition tells its host that it has refused a call for good. The caller gets `NoProcess`."""

@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 
 from quorate.core import ConfigError, Ref
 
-from .entities.singleton import Singleton
 from .names.registration import Name
 from .names.registry import Registry
+from .objects.singleton import Singleton
 from .records.keys import qualified
 from .singletons.service import Singletons
 

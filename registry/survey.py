@@ -15,12 +15,12 @@ from typing import Any, TypeVar
 from quorate.core import Pid
 from quorate.hashing import Ring
 
-from .entities.singleton import Singleton
+from .objects.singleton import Singleton
 from .placement.controller import Controller
 from .placement.forecast import forecast
 from .records.keys import decode_name, holds_singletons, is_partition
 from .records.members import Member
-from .records.statuses import status_of
+from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
 from .records.timeline import Change, Reason
 from .singletons.host import Host
 from .singletons.ownership_machine import Phase
@@ -34,15 +34,14 @@ EXAMPLES = 5  # names for each kind of move in a forecast
 ARCS = 180  # into which the ring is divided for a drawing
 NEW_NODE = "a new node"  # the name of the node that a forecast adds
 
-RUNNING, MOVING, WAITING, FAILING, PAUSED = "running", "moving", "waiting", "failing", "paused"
 _URGENCY = {FAILING: 0, WAITING: 1, MOVING: 2, PAUSED: 3, RUNNING: 4}
 
 
 class Survey:
-    """See the module. Entities are not listed, but their partitions are."""
+    """Entities are not listed, but their partitions are."""
 
     def __init__(self, host: Host, controller: Controller) -> None:
-        self.directory = host.directory
+        self.directory = host.site.directory
         self._host = host
         self._controller = controller
 
@@ -52,11 +51,11 @@ class Survey:
         states: Counter[str] = Counter()
         nodes: Counter[str] = Counter()
         restarting: list[float] = []
-        changes_of, since = self.directory.timeline.changes, self._host.clock.wall() - OFTEN_S
+        changes_of, since = self.directory.timeline.changes, self._host.site.clock.wall() - OFTEN_S
         async for some in self._all():
             for name, placed in some:
                 kinds["partitions" if is_partition(name) else "singletons"] += 1
-                state, node = self._state(name, placed)
+                state, node, _ = condition(self.directory, name, placed)
                 states[state] += 1
                 if node is not None:
                     nodes[node] += 1
@@ -87,7 +86,7 @@ class Survey:
         async for some in self._all():
             run = []
             for name, placed in some:
-                state, node = self._state(name, placed)
+                state, node, _ = condition(self.directory, name, placed)
                 if text and not (
                     text == state
                     or text in (node or "").lower()
@@ -111,8 +110,7 @@ class Survey:
             return None
         placed = want.partition(name) or name
         status, changes = status_of(self.directory, name, want), self.directory.timeline.changes.get(placed)
-        state, node = self._state(name, placed)
-        unexported = state == WAITING and not any(want.kind in one.exports for one in self._members())
+        state, node, _ = condition(self.directory, name, placed)
         return {
             "id": name,
             "name": shown(name),
@@ -123,7 +121,7 @@ class Survey:
             "pin": status.pin,
             "fence": status.fence,
             "phase": state,
-            "problem": f"no node exports {want.kind}" if unexported else status.error or status.cannot_move,
+            "problem": status.error or status.cannot_move,
             "since": changes[-1].at or None if changes else None,
             "restarts": changes[-1].restarts if changes else 0,
         }
@@ -138,15 +136,13 @@ class Survey:
 
     def running(self, name: bytes) -> list[Any] | None:
         """If a singleton is on this node: its phase, the serial of its process, its mailbox, and when it last saved its state."""
-        host, want = self._host, self.directory.spec(name)
-        runner = host.runners.get((want and want.partition(name)) or name)
-        if runner is None or not runner.owned:
+        owner, _ = self._host.locate(name)
+        if owner is None or owner.tenure is None:
             return None
-        pid, phase = host.pid_of(name), runner.machine.phase
-        cell = host.kernel.find(pid) if pid is not None else None
-        begun = cell is not None and runner.instance is not None and runner.instance.begun
+        pid, phase = self._host.pid_of(name), owner.machine.phase
+        cell = self._host.site.kernel.find(pid) if pid is not None else None
         state = MOVING if phase in (Phase.LEAVING, Phase.COMMITTING) else phase.value
-        if phase in (Phase.ACQUIRING, Phase.RUNNING) and not begun:
+        if phase in (Phase.ACQUIRING, Phase.RUNNING) and (cell is None or not owner.tenure.shard.begun):
             state = "starting"
         if cell is None:
             return [state, None, None, None]
@@ -215,17 +211,6 @@ class Survey:
                         yield name, placed
 
         return _slices(pairs(), AT_ONCE)
-
-    def _state(self, name: bytes, placed: bytes) -> tuple[str, str | None]:
-        directory = self.directory
-        want, own = directory.wants.get(name) or directory.partitioned.get(name), directory.owners.get(placed)
-        if want is not None and want.paused and (own is None or name != placed):
-            return PAUSED, None
-        if name in directory.failures or placed in directory.failures:
-            return FAILING, own.node if own is not None and name == placed else None
-        if own is None:
-            return WAITING, None
-        return RUNNING if directory.places.get(placed, (own.node,))[0] == own.node else MOVING, own.node
 
 
 def shown(name: bytes) -> str:

@@ -1,6 +1,6 @@
 """Controls one server from outside its methods: a gate, holding its mailbox, system tasks and forwarding.
 
-`node.control(pid)` returns it. It is for the library's upper layers (singletons, `sys`), not for applications.
+`node.lowlevel.control(pid)` returns it. It is for the library's upper layers (singletons, `sys`), not for applications.
 
 `ProcessControl` decides whether its process may start a message now, or go on with one. No code of a handler
 continues normally after the gate has closed. No message is lost or changes its place in the mailbox.
@@ -238,7 +238,7 @@ class ProcessControl:
 
     def take_mailbox(self) -> list[object]:
         """Remove all messages that have not started from the mailbox, and return them in order, for
-        `node.forward` or `put_back`.
+        `node.lowlevel.forward` or `put_back`.
         """
         cell = self.cell
         messages = [*(cell.urgent or ()), *(cell.mailbox or ())]

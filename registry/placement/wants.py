@@ -85,7 +85,7 @@ class Wants:
                 await self._add_partition(partition, timeout_s)
         item = await self._create(key, want, timeout_s)
         if item is None:
-            if not self.is_exported(want.kind):
+            if not self._directory.is_exported(want.kind):
                 log_about(self._node, term, kind=want.kind).warning(
                     "no node exports %s, so the singleton %r waits until one does", want.kind, term
                 )
@@ -133,7 +133,7 @@ class Wants:
             known = None if item is None else decode_spec(self._codec, item)
             if known is not None and not known.removed:
                 return item
-            if known is not None and not self.is_exported(known.kind):
+            if known is not None and not self._directory.is_exported(known.kind):
                 raise SingletonConflict(
                     f"the singleton {term!r} was removed, but its name is not free until a node exports {known.kind}, and "
                     "deletes its state; nothing was changed"
@@ -204,7 +204,7 @@ class Wants:
         marked = Put(item.key, encode_spec(self._codec, replace(want, removed=True)))
         owner = Get(OWNERS + singletons_partition(want.kind, item.key.removeprefix(WANTS)))
         result = await self._store.txn(same, [owner, marked], [owner], timeout_s=timeout_s)
-        if result.results[0] is None and not self.is_exported(want.kind):
+        if result.results[0] is None and not self._directory.is_exported(want.kind):
             return  # it does not run
         try:
             async with timeout(self._clock, until - self._clock.monotonic()):
@@ -319,10 +319,3 @@ class Wants:
             found = exports.startable(kind)
             return name == kind or (found is not None and exports.startable(name) is found)
         return name == exports.known_as(kind) or exports.startable(name) is kind
-
-    def is_exported(self, kind: str) -> bool:
-        """Whether any running node exports a class under that name."""
-        members = self._directory.members.values()  # this node's own record may not be there yet
-        return self._node.exports.startable(kind) is not None or any(
-            kind in member.exports for member in members
-        )

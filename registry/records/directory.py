@@ -9,7 +9,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from quorate.consensus import Event, KeyValue, Store, Watch
-from quorate.core import Backlog, Clock, Codec, DecodeError, Pid
+from quorate.core import Backlog, Clock, Codec, DecodeError, Exports, Pid
 from quorate.registry.records.singleton_records import OwnerRecord, Target
 
 from .keys import ASSIGNMENTS, FAILURES, MEMBERS, OWNERS, WANTS, is_partition, singletons_partition
@@ -56,7 +56,8 @@ class DirectoryListener(Protocol):
 class Directory:
     """The records as this node last saw them."""
 
-    def __init__(self, store: Store, codec: Codec, clock: Clock) -> None:
+    def __init__(self, store: Store, exports: Exports, codec: Codec, clock: Clock) -> None:
+        self._exports = exports
         self.wants: dict[bytes, SingletonSpec] = {}  # all that has an owner of its own
         self.partitioned: dict[bytes, SingletonSpec] = {}  # the other singletons
         self.rosters: dict[bytes, dict[bytes, None]] = {}  # their names, by partition
@@ -157,6 +158,12 @@ class Directory:
             return Target(node), revision
         return Target(node, member.host), revision
 
+    def is_exported(self, kind: str) -> bool:
+        """Whether any running node exports a class under that name. This node's own record may not be there yet."""
+        return self._exports.startable(kind) is not None or any(
+            kind in one.exports for one in self.members.values()
+        )
+
     def why_nowhere(self, name: bytes) -> str | None:
         """Why no node can start a singleton that has no owner, as far as its spec and the members tell."""
         want = self.wants.get(name)
@@ -164,7 +171,7 @@ class Directory:
             return None
         able = [member for member in self.members.values() if want.kind in member.exports]
         if not able:
-            return None
+            return None if self.is_exported(want.kind) else f"no node exports {want.kind}"
         able = [member for member in able if want.where.admits(member.labels)]
         if not able:
             return f"no node that exports {want.kind} meets {want.where}"

@@ -4,14 +4,15 @@
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     m/<node>   a member record                            in the session of that node
     sw/<name>  which singleton is wanted                  durable
-    sa/<name>  the node it is assigned to                 durable, written by controllers and `Offers._fetch`
+    sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
     so/<name>  its owner                                  in the session of the owner's node
     sc/<name>  its last checkpoint                        durable, written by owners
     sf/<name>  why it does not start                      in the session of the node that tries
     sh/<name>  its last owner, and missing states         durable, written by owners
     sj/<name>  until when its periodic jobs have run      durable, written by owners
     sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
-    se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte
+    se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte;
+               also the states that wait for their `reconcile` (see `shards/merges.py`)
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
     su/<name>  fences of the first release's states       durable; see `unlisted.py`
     sb/        the id by which a database knows the cluster  see `states/records.py`

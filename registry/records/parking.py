@@ -6,7 +6,7 @@ owner has it. The file is rewritten when much of it is obsolete, and removed whe
 that is too large for the store has a file of its own, to which its record refers (`state_files.py`).
 
 This node is the authority over a state until the store says that a later owner has it (see
-`earlier_states.py`). Once `written` has returned, a state is in the file, unless the disk has failed. A large
+`custody/`). Once `written` has returned, a state is in the file, unless the disk has failed. A large
 state that does not fit keeps no other state off the disk. A damaged file is copied before it is replaced.
 """
 

@@ -1,6 +1,7 @@
 """What a node tells about its singletons."""
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from quorate.core import record
 
@@ -34,15 +35,40 @@ class SingletonStatus:
     partition: object = None
 
 
+RUNNING, MOVING, WAITING, FAILING, PAUSED = "running", "moving", "waiting", "failing", "paused"
+
+
+class Condition(NamedTuple):
+    """How a singleton or a partition is doing, on which node, and why it does not start."""
+
+    state: str
+    node: str | None = None
+    problem: str | None = None
+
+
+def condition(directory: Directory, name: bytes, placed: bytes | None = None) -> Condition:
+    """What the store says of a name. `placed` is its partition, if it has one."""
+    placed = placed or name
+    spec, own = directory.wants.get(name) or directory.partitioned.get(name), directory.owners.get(placed)
+    failure = directory.failures.get(name) or directory.failures.get(placed)
+    problem = failure.error if failure is not None else None if own else directory.why_nowhere(placed)
+    if spec is not None and spec.paused and (own is None or name != placed):
+        return Condition(PAUSED, None, problem)
+    if failure is not None:
+        return Condition(FAILING, own.node if own is not None and name == placed else None, problem)
+    if own is None:
+        return Condition(WAITING, None, problem)
+    return Condition(
+        RUNNING if directory.places.get(placed, (own.node,))[0] == own.node else MOVING, own.node
+    )
+
+
 def status_of(directory: Directory, name: bytes, want: SingletonSpec) -> SingletonStatus:
     """What the store says of a singleton or a partition."""
     partition = want.partition(name)
     placed = partition or name
-    own = (
-        None
-        if partition is not None and (want.paused or name in directory.failures)
-        else directory.owners.get(placed)
-    )
+    now = condition(directory, name, placed)
+    own = None if now.node is None else directory.owners[placed]
     failure = directory.failures.get(name) or directory.failures.get(placed)
     assigned = directory.places.get(placed, (None, 0))[0]
     member = directory.members.get(own.node) if own is not None else None
@@ -55,7 +81,7 @@ def status_of(directory: Directory, name: bytes, want: SingletonSpec) -> Singlet
         owner=own.node if own is not None else None,
         fence=own.fence if own is not None else 0,
         phase="idle",
-        error=failure.error if failure is not None else directory.why_nowhere(placed),
+        error=now.problem,
         failed_starts=failure.tries if failure is not None else 0,
         cannot_move=f"its node does not meet {want.where}, but no other node has taken it yet"
         if misplaced

@@ -49,6 +49,7 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
+from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import CONFIRMED, Bounce, Envelope, Flush, Flushed, Lost
 from .direct import Encoding, FindLocal, serve
@@ -267,15 +268,13 @@ class SingletonProxy:
     def why_not(self) -> str:
         """Why it may not reply, to be put after its name."""
         directory, reason = self.router.directory, ""
-        want, owner = directory.wants.get(self.name), directory.owners.get(self.name)
-        if want is not None and not any(want.kind in member.exports for member in directory.members.values()):
-            reason = f", which no running node can start because none exports {want.kind},"
-        elif owner is not None and self.route.phase is Phase.CUT:
+        owner = directory.owners.get(self.name)
+        if owner is not None and self.route.phase is Phase.CUT:
             reason = f" (there is no link with its owner {owner.host.node})"
-        elif want is not None and want.paused:
+        elif (now := condition(directory, self.name)).state == PAUSED:
             reason = ", which is paused,"
-        elif (why := directory.why_nowhere(self.name)) is not None:
-            reason = f" ({why})"
+        elif now.problem is not None:
+            reason = f" ({now.problem})"
         return reason
 
     # Runs in the sender's stack
@@ -448,7 +447,7 @@ class SingletonProxy:
     def _forbidden(self) -> Exception | None:
         """Why this node may not link with the owner, if that is so."""
         owner, node = self.router.directory.owners.get(self.name), self.router.node
-        return None if owner is None or owner.node == node.name else node.link_forbidden(owner.node)
+        return None if owner is None or owner.node == node.name else node.lowlevel.link_forbidden(owner.node)
 
     def close(self) -> None:
         """The node is stopping: fail the calls that wait."""

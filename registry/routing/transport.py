@@ -112,7 +112,7 @@ class SingletonTransport:
 
     def reachable(self, host: Pid) -> bool:
         """Whether messages to this host can be sent now, or may wait for a link, which is then begun."""
-        return host == self.pid or self._node.reaches(host.node, host.creation)
+        return host == self.pid or self._node.lowlevel.reaches(host.node, host.creation)
 
     def linked(self, host: Pid) -> bool:
         """Whether there is a link to this host's node now."""
@@ -154,7 +154,7 @@ class SingletonTransport:
                 self.submit(self._reader.host_down, host)
 
     def _send(self, to: Pid, message: SingletonMessage) -> None:
-        if not self._node.reaches(to.node, to.creation):
+        if not self._node.lowlevel.reaches(to.node, to.creation):
             self.submit(self._reader.not_sent, to, message.name)
             return
         self.watch(to)

@@ -1,1 +1,1 @@
-"""Singletons: ownership, handoff, checkpoints, and the states of earlier owners."""
+"""Which node owns a shard, and how it moves; the public `Singletons`."""

@@ -1,20 +1,13 @@
-"""The singletons of one node: those that run here, and the states that are kept here for others.
+"""The shards of one node. The host creates their owners when they are needed, and passes events to them. No method waits."""
 
-The store decides who owns a singleton; a `SingletonRunner` follows it for one name. The host creates runners
-when they are needed, passes events to them, and offers parked states to the present owners. No method waits.
-"""
-
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from itertools import islice
-from math import inf
-from typing import Any
 
-from quorate.consensus import Store
-from quorate.core import Backlog, Pid, ProcessNode, Ref
-from quorate.registry.entities.singleton_partition import SingletonPartition
-from quorate.registry.records.directory import Directory
-from quorate.registry.records.keys import singletons_partition
+from quorate.core import Backlog, Pid, ProcessControl
+from quorate.registry.custody.keeper import Keeper
+from quorate.registry.placement.departures import Departures
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.lost_links import LostLinks
@@ -25,192 +18,154 @@ from quorate.registry.routing.messages import (
     ParkedStateRefused,
     ParkedStateRequest,
 )
-from quorate.registry.routing.transport import SingletonTransport
-from quorate.registry.states.port import StateStore
+from quorate.registry.shards.shard import Shard
+from quorate.registry.shards.site import Site
 
-from .context import HostConfig, HostContext
-from .earlier_states import Offers, expire, is_gone
+from .owner import ShardOwner
 from .ownership_machine import Phase
-from .runner import SingletonRunner
-from .runner_base import WRITE_AGAIN_S
+from .transactions import Transactions
 
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
-WAITING_LIMIT = (
-    1000  # with more such names, each message has two of them checked, so that no flood outruns the ticks
-)
-FREE_AFTER_S = (
-    5.0  # for which the runner of a removed singleton still answers for messages that it has forwarded
-)
-RUNNERS_AT_A_TIME = 25  # notified of a session in one turn of the loop: a few milliseconds
+WAITING_LIMIT = 1000  # with more, each message has two of them checked, so that no flood outruns the ticks
+FREE_AFTER_S = 5.0  # for which the owner of a removed shard still answers for messages that it has forwarded
+OWNERS_AT_A_TIME = 25  # notified in one turn of the loop: a few milliseconds
 
 
-class Host(HostContext):
-    """See the module."""
-
-    def __init__(
-        self,
-        node: ProcessNode,
-        store: Store,
-        directory: Directory,
-        transport: SingletonTransport,
-        parking: Parking,
-        config: HostConfig,
-        changed: Callable[[], object],
-        ref: Callable[[bytes], Ref[Any]],
-        entity_ref: Callable[[bytes, bytes], Ref[Any]],
-        states: StateStore | None,
-    ) -> None:
-        super().__init__(node, store, directory, transport, parking, config, changed, ref, entity_ref, states)
-        self.runners: dict[bytes, SingletonRunner] = {}
-        self.lost_links = LostLinks(self.clock, transport.submit, self.runners)
+class Host:
+    def __init__(self, site: Site, parking: Parking) -> None:
+        self.site = site
+        self.keeper = Keeper(site, parking)
+        self.transactions = Transactions(self.keeper)
+        self.departures = Departures(site.clock, site.stops)
+        self.owners: dict[bytes, ShardOwner] = {}
+        self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
+        self.moved: set[bytes] = set()  # the names of shards that have moved away
+        self.changed = asyncio.Event()  # set whenever a shard starts or stops here
+        self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
         # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
         self._waiting: OrderedDict[bytes, float] = OrderedDict()
         self._session = 0
         self._closing = False
-        self._backlog = Backlog(self.clock, RUNNERS_AT_A_TIME)
-        self._write_again_at = 0.0  # when to write parked states again, after the disk has failed
-        self.offers = Offers(self, self.is_ending)
+        self._backlog = Backlog(site.clock, OWNERS_AT_A_TIME)
 
-    def owned(self) -> list[SingletonRunner]:
-        """The runners of the singletons that run here, or are about to."""
-        return [runner for runner in self.runners.values() if runner.owned]
+    def runs(self, name: bytes, shard: Shard | None) -> None:
+        if shard is None:
+            self.shards.pop(name, None)
+        else:
+            self.shards[name] = shard
+        self.changed.set()
 
-    def is_idle(self) -> bool:
-        """Whether no singleton runs here, or is about to."""
-        return not any(runner.owned for runner in self.runners.values())
+    def find_local(self, name: bytes, fence: int, key: bytes) -> ProcessControl | None:
+        """See `FindLocal`."""
+        shard = self.shards.get(name)
+        return None if shard is None or shard.lease.fence != fence else shard.reachable(key)
 
-    def runs_nothing_from_before(self, revision: int) -> bool:
-        """Whether no ownership that began before this revision may still leave a state here."""
-        return not any(fence < revision for _, fence in self.in_hand) and not any(
-            runner.instance is not None and runner.instance.fence < revision
-            for runner in self.runners.values()
-        )
+    def locate(self, name: bytes) -> tuple[ShardOwner | None, bytes]:
+        """This node's owner of the shard in which a name lives, and its key there."""
+        spec = self.site.directory.partitioned.get(name)
+        partition = None if spec is None else spec.partition(name)
+        return self.owners.get(partition or name), b"" if partition is None else name
 
     def pid_of(self, name: bytes) -> Pid | None:
-        """The process of a singleton, if it runs here."""
-        if (want := self.directory.partitioned.get(name)) is not None:
-            partition = self._singleton_partition(singletons_partition(want.kind, name))
-            return partition.pid_of(name) if partition is not None else None
-        runner = self.runners.get(name)
-        return runner.instance.pid if runner is not None and runner.instance is not None else None
-
-    def parked(self) -> int:
-        """The number of states that ended ownerships have left here."""
-        running = sum(self.is_ending(state.name, state.fence) for state in self.parking.interim())
-        return len(self.parking) - running
+        owner, key = self.locate(name)
+        return None if owner is None or owner.tenure is None else owner.tenure.shard.pid_of(key)
 
     # Events
 
-    def runner(self, name: bytes) -> SingletonRunner:
-        """The runner of a name. A new one is brought up to date first."""
-        runner = self.runners.get(name)
-        if runner is None:
-            runner = self.runners[name] = SingletonRunner(self, name)
-            own = self.directory.owners.get(name)
+    def owner(self, name: bytes) -> ShardOwner:
+        """A new one is brought up to date first."""
+        owner, directory = self.owners.get(name), self.site.directory
+        if owner is None:
+            owner = self.owners[name] = ShardOwner(self, name)
+            own = directory.owners.get(name)
             if self._closing:
-                runner.close()
-            runner.owner_changed(own, own.fence if own is not None else 0)
-            runner.caught_up_to(self.directory.known_revision)
-            runner.place_changed()
-            if self.directory.current:
-                runner.want_changed()
+                owner.close()
+            owner.owner_changed(own, own.fence if own is not None else 0)
+            owner.caught_up_to(directory.known_revision)
+            owner.place_changed()
+            if directory.current:
+                owner.want_changed()
             if self._session:
-                runner.session_opened(self._session)
-            if name not in self.directory.wants:
-                self._waiting[name] = self.now()
-        return runner
+                owner.session_opened(self._session)
+            if name not in directory.wants:
+                self._waiting[name] = self.site.now()
+        return owner
+
+    def _for_all(self, act: Callable[..., object], *args: object) -> None:
+        self._backlog.add(lambda owner: self.site.transport.submit(act, owner, *args), self.owners.values())
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        runner = self.runners.get(name)
-        if runner is not None:
-            runner.owner_changed(own, revision)
-        elif own is not None and own.host == self.pid:
-            self.runner(name)
-        self.offers.changed(name)
+        if (owner := self.owners.get(name)) is not None:
+            owner.owner_changed(own, revision)
+        elif own is not None and own.host == self.site.pid:
+            self.owner(name)
+        self.keeper.changed(name)
 
     def want_changed(self, name: bytes) -> None:
-        runner = self.runners.get(name)
-        if runner is not None:
-            runner.want_changed()
-        if not self.directory.is_wanted(name):
-            self.offers.changed(name)
-            if runner is not None:
-                self._waiting[name] = self.now()
+        if (owner := self.owners.get(name)) is not None:
+            owner.want_changed()
+        if not self.site.directory.is_wanted(name):
+            self.keeper.changed(name)
+            if owner is not None:
+                self._waiting[name] = self.site.now()
 
     def partitioned_changed(self, partition: bytes, name: bytes) -> None:
-        if (running := self._singleton_partition(partition)) is not None:
-            running.settle(name)
-
-    def _singleton_partition(self, name: bytes) -> SingletonPartition | None:
-        """The partition of singletons with this name, if it runs here."""
-        runner = self.runners.get(name)
-        server = runner.instance.server if runner is not None and runner.instance is not None else None
-        return server if isinstance(server, SingletonPartition) else None
+        if (shard := self.shards.get(partition)) is not None:
+            shard.settle(name)
 
     def place_changed(self, name: bytes) -> None:
-        runner = self.runners.get(name)
-        if runner is not None:
-            runner.place_changed()
-        else:
-            where, _ = self.directory.place(name)
-            if where is not None and where.host == self.pid:
-                self.runner(name)
+        if (owner := self.owners.get(name)) is not None:
+            owner.place_changed()
+        elif (where := self.site.directory.place(name)[0]) is not None and where.host == self.site.pid:
+            self.owner(name)
 
     def session_changed(self, session: int, opened: bool) -> None:
         """This node has a session, or has lost it. In that case the gates are closed already, so this is not urgent."""
         self._session = session if opened else 0
-        self.session_since = self.now() if opened else inf
-
-        def send_message(runner: SingletonRunner) -> None:
-            self.transport.submit(runner.session_opened if opened else runner.session_lost, session)
-
-        self._backlog.add(send_message, self.runners.values())
+        self.keeper.histories.session_changed(opened=opened)
+        self._for_all(ShardOwner.session_opened if opened else ShardOwner.session_lost, session)
 
     def host_down(self, host: Pid) -> None:
-        self.bulk.host_down(host)
+        self.keeper.bulk.host_down(host)
         self.lost_links.add(host)
 
     def not_sent(self, host: Pid, name: bytes) -> None:
-        self.bulk.host_down(host)
-        runner = self.runners.get(name)
-        if runner is not None:
-            runner.host_down(host)
+        self.keeper.bulk.host_down(host)
+        if (owner := self.owners.get(name)) is not None:
+            owner.host_down(host)
 
     def message_arrived(self, name: bytes, item: object) -> None:
+        keeper = self.keeper
         if isinstance(item, ParkedStateRequest):
-            runner = self.runners.get(name)
-            if runner is not None and runner.machine.session != self._session:
-                # Its session is lost. A new owner waits for the state, so do not wait for its turn.
-                runner.session_lost(runner.machine.session)
-            self.offers.asked(name, item)
+            if (owner := self.owners.get(name)) is not None and owner.machine.session != self._session:
+                owner.session_lost(
+                    owner.machine.session
+                )  # a new owner waits for the state, so do not wait for its turn
+            keeper.asked(name, item)
         elif isinstance(item, ParkedStateRefused):
-            self.offers.refused(name, item.fence, item.error)
+            keeper.refused(name, item.fence, item.error)
         elif type(item) is BulkBegin:
-            self.bulk.begun(item)
+            keeper.bulk.begun(item)
         elif type(item) is BulkReceived:
-            self.bulk.confirmed(item)
+            keeper.bulk.confirmed(item)
         elif type(item) is BulkPart:
-            if (whole := self.bulk.arrived(name, item)) is not None:
+            if (whole := keeper.bulk.arrived(name, item)) is not None:
                 self.message_arrived(name, whole)
         else:
-            runner = self.runner(name)
-            runner.message_arrived(item)
-            if runner.delivery.waiting or name not in self.directory.wants:
-                self._waiting[name] = self.now()
+            owner = self.owner(name)
+            owner.message_arrived(item)
+            if owner.inbox.machine.waiting or name not in self.site.directory.wants:
+                self._waiting[name] = self.site.now()
                 if len(self._waiting) > WAITING_LIMIT:
                     self._check_waiting(2)
 
     def tick(self) -> None:
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""
         self._check_waiting(WAITING_AT_A_TICK)
-        self.offers.tick()
-        if gone := [node for node in self.holders if is_gone(self, node)]:
-            for node in gone:
-                del self.holders[node]
-            self._backlog.add(lambda runner: self.transport.submit(expire, runner), self.runners.values())
-        if self.parking.is_behind and self.now() >= self._write_again_at:
-            self._write_again_at = self.now() + WRITE_AGAIN_S
-            self.transport.task(self.parking.retry())
+        self.keeper.tick()
+        if self.keeper.histories.any_gone():
+            self._for_all(ShardOwner.expire)
+        self.changed.set()
 
     def _check_waiting(self, count: int) -> None:
         for name in list(islice(self._waiting, count)):
@@ -218,30 +173,22 @@ class Host(HostContext):
 
     def _look_after_waiting(self, name: bytes, last_came: float) -> None:
         """Messages wait here for an ownership that this host may still learn of, or that never existed."""
-        runner, directory = self.runners[name], self.directory
-        runner.caught_up_to(directory.known_revision)
+        owner, directory = self.owners[name], self.site.directory
+        owner.caught_up_to(directory.known_revision)
         if directory.known_as_of > last_came:
-            runner.perform(runner.delivery.refuse_beyond(directory.known_revision))
-        if not runner.delivery.waiting and directory.is_wanted(name):
+            owner.inbox.perform(owner.inbox.machine.refuse_beyond(directory.known_revision))
+        if not owner.inbox.machine.waiting and directory.is_wanted(name):
             return
-        busy = runner.delivery.waiting or runner.owned or runner.machine.phase is not Phase.IDLE
-        if busy or (runner.gained and self.now() < last_came + FREE_AFTER_S):
+        busy = (
+            owner.inbox.machine.waiting or owner.tenure is not None or owner.machine.phase is not Phase.IDLE
+        )
+        if busy or (owner.gained and self.site.now() < last_came + FREE_AFTER_S):
             self._waiting[name] = last_came
-        else:  # there is no such singleton
-            del self.runners[name]
+        else:  # there is no such shard
+            del self.owners[name]
             self.moved.discard(name)
 
     def close(self) -> None:
         """Acquire nothing any more, and give up what runs."""
         self._closing = True
-        self._backlog.add(lambda runner: self.transport.submit(runner.close), self.runners.values())
-
-    # For the runners and offers
-
-    def left_here(self, name: bytes) -> None:
-        self.offers.changed(name)
-
-    def is_ending(self, name: bytes, fence: int) -> bool:
-        """Whether the process of this ownership is being stopped here, so that its state may still be parked."""
-        runner = self.runners.get(name)
-        return runner is not None and runner.instance is not None and runner.instance.fence == fence
+        self._for_all(ShardOwner.close)

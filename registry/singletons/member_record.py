@@ -16,7 +16,7 @@ CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member 
 
 
 class MemberRecord:
-    """See the module. Call `write` after changing an attribute. A node that is not `listed` has no record."""
+    """Call `changed` after changing an attribute. A node that is not `listed` has no record."""
 
     def __init__(self, host: Host, weight: float, labels: Labels, *, listed: bool, draining: bool) -> None:
         self.draining = draining
@@ -24,12 +24,13 @@ class MemberRecord:
         self.cordoned = False
         self.first_session = 0
         self._host = host
+        site = self._site = host.site
         self._identities = Identities(
-            host.node,
-            host.store,
-            host.directory,
-            host.transport.task,
-            lambda: host.transport.submit(self.write),
+            site.node,
+            site.store,
+            site.directory,
+            site.transport.task,
+            self.changed,
         )
         self._weight = weight
         self._labels = labels
@@ -39,35 +40,41 @@ class MemberRecord:
         self._writing = False
         self._clears_up_until = float("-inf")  # see `_clears_up`
 
+    def changed(self) -> None:
+        self._site.transport.submit(self.write)
+
+    def begin(self, first_session: int) -> None:
+        self.first_session = first_session
+
     def clear_up(self) -> None:
         """The session is lost while singletons run here."""
-        self._clears_up_until = self._host.now() + CLEAR_UP_S
+        self._clears_up_until = self._site.now() + CLEAR_UP_S
 
     def _member(self) -> Member:
-        node = self._host.node
+        node = self._site.node
         return Member(
             node.name,
             node.creation,
-            self._host.transport.pid,
+            self._site.transport.pid,
             self._weight,
             self.draining or self.drained,
-            self._identities.offered(self._host.kinds()),
+            self._identities.offered(self._site.kinds()),
             nothing_before=self._nothing_before,
             labels=self._labels,
-            since=0 if self._host.parking.any_aside else self.first_session,
+            since=0 if self._host.keeper.parking.any_aside else self.first_session,
             cordoned=self.cordoned,
             stopping=self.drained,
         )
 
     def write(self) -> None:
         """Make sure that the store has the current record of this node, in its current session."""
-        session = self._host.store.session.id
-        if not self._host.parked():
+        session = self._site.store.session.id
+        if not self._host.keeper.count():
             # What is parked here from now on was owned in a session of this start, or even in the present one.
             emptied = (
-                self._nothing_before < session <= self._host.directory.known_revision
+                self._nothing_before < session <= self._site.directory.known_revision
                 and not self._clears_up()
-                and self._host.runs_nothing_from_before(session)
+                and self._host.keeper.has_nothing_from_before(session)
             )
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
         if (
@@ -78,15 +85,15 @@ class MemberRecord:
             and self._written != (session, self._member())
         ):
             self._writing = True
-            self._host.transport.task(self._put_member())
+            self._site.transport.task(self._put_member())
 
     def _clears_up(self) -> bool:
         """Whether this node still stops what ran under a lost session, or does not know yet what happened since.
 
         Until then it is no member, because singletons that were assigned to it would have to wait.
         """
-        if self._host.clock.monotonic() < self._clears_up_until:
-            if not self._host.is_idle() or not self._host.directory.up_to_date:
+        if self._site.clock.monotonic() < self._clears_up_until:
+            if self._host.shards or not self._site.directory.up_to_date:
                 return True
             self._clears_up_until = float("-inf")
         return False
@@ -94,12 +101,12 @@ class MemberRecord:
     async def _put_member(self) -> None:
         try:
             while True:
-                session, member = self._host.store.session.id, self._member()
+                session, member = self._site.store.session.id, self._member()
                 if not session or self._written == (session, member):
                     return
                 try:
-                    value = encode_member(self._host.codec, member)
-                    await self._host.store.txn(
+                    value = encode_member(self._site.codec, member)
+                    await self._site.store.txn(
                         [], [Put(member_key(member.node), value, session)], urgent=True
                     )
                     self._written = (session, member)
@@ -107,6 +114,6 @@ class MemberRecord:
                     continue
                 except StoreError as error:
                     log.info("cannot write the member record of %s yet, will retry: %s", member.node, error)
-                    await sleep(self._host.clock, RETRY_S)
+                    await sleep(self._site.clock, RETRY_S)
         finally:
             self._writing = False

@@ -1,15 +1,10 @@
-"""The singletons of the cluster, as one node sees and runs them.
-
-This shell connects the parts: `directory` (what the store says), `controller` (which node gets what), `host`
-(what runs here), `router` (where messages go) and `member_record` (what this node offers), all inside one `transport`.
-"""
+"""The singletons of the cluster, as one node sees and runs them."""
 
 import asyncio
-import logging
 from bisect import bisect_right
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
@@ -17,35 +12,22 @@ from typing import Any, TypeVar
 
 from quorate.consensus import (
     Store,
-    StoreError,
 )
 from quorate.core import (
     ConfigError,
-    DecodeError,
     Disk,
     Pid,
-    ProcessControl,
     ProcessNode,
     Ref,
-    Timer,
-    sleep,
-    timeout,
 )
-from quorate.registry.entities.pacer import while_falling
-from quorate.registry.entities.partition import Partition
-from quorate.registry.entities.singleton import Singleton, check_singleton, state_types
-from quorate.registry.errors import NotASingleton, RegistryError, SingletonError
-from quorate.registry.logs import log_about
+from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.names.registration import Name, term_of
-from quorate.registry.placement.controller import Controller
+from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
 from quorate.registry.placement.identities import displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
-from quorate.registry.placement.wants import Wants
-from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     WANTS,
     PartitionName,
-    decode_name,
     encode_name,
     encode_prefix,
     entity_key,
@@ -59,30 +41,19 @@ from quorate.registry.records.members import (
     Member,
     Where,
 )
-from quorate.registry.records.parking import Parking
-from quorate.registry.records.singleton_records import OwnerRecord, SingletonSpec
+from quorate.registry.records.singleton_records import SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
-from quorate.registry.routing.router import Router
-from quorate.registry.routing.transport import REPLIES, SingletonTransport
+from quorate.registry.shards.site import HostConfig
 from quorate.registry.states.port import StateStore
-from quorate.registry.states.sweeper import Sweeper
 from quorate.registry.survey import Survey
 
-from .context import HostConfig
-from .host import Host
+from .drain import drain, give_up
 from .member_record import MemberRecord
-from .shutdown import report_unsaved, save_parked, stay_for_others
-from .unlisted_states import offer_unlisted
-
-log = logging.getLogger("quorate.registry")
+from .parts import Parts
 
 S = TypeVar("S", bound=Singleton[Any])
-TICK_S = 0.5
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
 PAGE = 250  # singletons that `page` describes: a few milliseconds
-STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
-RETRY_S = 0.2
-MANY = 10_000  # singletons with an owner each, of which the log warns
 
 
 class Singletons:
@@ -113,54 +84,16 @@ class Singletons:
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
     ) -> None:
-        self._node = node
-        self._store = store
-        self._clock = node.runtime.clock
-        self._codec = node.kernel.codec
-        self._transport = SingletonTransport(node, self)
-        self._directory = Directory(store, self._codec, self._clock)
-        self.tally = self._directory.tally  # for monitoring
-        self._disk = disk
-        self._parking = Parking(disk)
-        self._wants = Wants(node, store, self._directory)
-        self._router = Router(
-            node, self._directory, self._transport, self._wants.add_partition, self._find_local
+        offer = partial(MemberRecord, weight=weight, labels=labels, listed=listed, draining=draining)
+        parts = self._parts = Parts(
+            node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s
         )
-        self._host = Host(
-            node,
-            store,
-            self._directory,
-            self._transport,
-            self._parking,
-            config or HostConfig(),
-            self._ownership_changed,
-            self._router.ref,
-            self._router.entity,
-            states,
-        )
-        self._sweeper = Sweeper(self._host.stores)
-        self._record = MemberRecord(self._host, weight, labels, listed=listed, draining=draining)
-        self._controller = Controller(
-            node,
-            store,
-            self._directory,
-            self._transport,
-            clear=self._wants.clear,
-            max_moves=max_moves,
-            settle_s=settle_s,
-        )
-        self.survey = Survey(self._host, self._controller)
-        self._session_watch = store.session.subscribe(self._session_changed)
-        self._leader_watch = store.subscribe_leader(lambda leader: self._controller.members_changed())
-        self._tick_timer: Timer | None = None
-        self._due = self._clock.monotonic()  # when the next tick is due
-        self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
-        self._changed = asyncio.Event()
-        self._only_ones: set[type] = set()  # functions with `@only_one` that have been started
-        self._many = MANY
+        self._record = parts.record
+        self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
+        self._host, self._router = parts.host, parts.router
+        self.tally = parts.directory.tally  # for monitoring
+        self.survey = Survey(parts.host, parts.controller)
         self._found = 0  # how often `get` had nothing to wait for
-
-    # For users
 
     async def start(self) -> None:
         """Run the singletons that are assigned to this node, and offer the states that are parked here.
@@ -173,36 +106,7 @@ class Singletons:
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
-        self._transport.submit(self._directory.open)
-        self._sweeper.open()
-        offer_unlisted(self._host, self._router.ref, self._disk)
-        if self._store.session.id:
-            self._session_changed(self._store.session.id, True)
-        self._tick()
-
-    def _start_only_ones(self) -> None:
-        """Look for functions with `@only_one` that were exported since."""
-        for kind in self._node.exports.servers().values():
-            if (
-                issubclass(kind, Singleton)
-                and kind._quorate_only_one is not None
-                and kind not in self._only_ones
-            ):
-                self._only_ones.add(kind)
-                self._transport.task(self._start_only_one(Name(kind, kind._quorate_only_one)))
-
-    async def _start_only_one(self, name: Name[Any]) -> None:
-        """Have the function of `@only_one` run."""
-        while True:
-            try:
-                await self.get(name)
-            except StoreError:
-                await sleep(self._clock, RETRY_S)
-            except RegistryError as error:
-                log_about(self._node, name.key).error("%r does not run: %s", name.key, error)
-                return
-            else:
-                return
+        self._parts.open(self.get)
 
     async def get(self, name: Name[S], *, pin: str | None = None, timeout_s: float | None = None) -> Ref[S]:
         """Return a reference to the singleton, which the cluster keeps running from now on.
@@ -262,7 +166,7 @@ class Singletons:
             or not self._wants.names(known.kind, kind)
             or (settings and replace(known, **settings) != known)
         ):
-            self._transport.submit(self._record.write)  # its class may have been exported just now
+            self._record.changed()  # its class may have been exported just now
             known = await self._wants.add(key, name.key, kind, settings, timeout_s)
         else:
             # A caller's loop over thousands of names must not block the event loop.
@@ -286,7 +190,7 @@ class Singletons:
 
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
-        await self._sweeper.accept_state_store()
+        await self._parts.sweeper.accept_state_store()
 
     def partition_of(self, kind: type[Singleton[Any]], key: object) -> PartitionName:
         """The name of the partition that the entity lives in. `status_of` and `move` take it too."""
@@ -342,11 +246,11 @@ class Singletons:
 
     def running(self) -> int:
         """The number of singletons that run on this node, or are about to. A partition counts as one."""
-        return sum(runner.owned for runner in self._host.runners.values())
+        return len(self._host.shards)
 
     def loop_delay_s(self) -> float:
         """By how much the event loop has delayed this service's timer at most, in about the last 10 s."""
-        return max(0.0, self._clock.monotonic() - self._due, *self._late_s)
+        return self._parts.loop_delay_s()
 
     def status(self, limit: int | None = None, *, prefix: str = "") -> list[SingletonStatus]:
         """The singletons that this node knows, in the order of their names: at most `limit` of those that begin with `prefix`.
@@ -384,15 +288,13 @@ class Singletons:
         return self._host.pid_of(encode_name(term_of(name)))
 
     def _status(self, name: bytes, want: SingletonSpec) -> SingletonStatus:
-        """The status according to the store, and to the runner on this node."""
+        """The status according to the store, and to the owner on this node."""
         status = status_of(self._directory, name, want)
-        if not self._wants.is_exported(want.kind):
-            status = replace(status, error=f"no node exports {want.kind}")
-        runner = self._host.runners.get(want.partition(name) or name)
-        if runner is None or (want.partitioned and want.paused):
+        owner = self._host.owners.get(want.partition(name) or name)
+        if owner is None or (want.partitioned and want.paused):
             return status
-        stays = runner.cannot_move if status.assigned != self._node.name else None
-        return replace(status, phase=runner.machine.phase.value, cannot_move=status.cannot_move or stays)
+        stays = owner.cannot_move if status.assigned != self._node.name else None
+        return replace(status, phase=owner.machine.phase.value, cannot_move=status.cannot_move or stays)
 
     def members(self) -> list[Member]:
         """The nodes with a live session, as this node last knew."""
@@ -413,7 +315,7 @@ class Singletons:
                 f"{self._node.name} has been drained; restart it to let it take singletons again"
             )
         self._record.draining = draining
-        self._transport.submit(self._record.write)
+        self._record.changed()
 
     @property
     def cordoned(self) -> bool:
@@ -423,16 +325,16 @@ class Singletons:
     @cordoned.setter
     def cordoned(self, cordoned: bool) -> None:
         self._record.cordoned = bool(cordoned)
-        self._transport.submit(self._record.write)
+        self._record.changed()
 
     def begin(self) -> None:
         """Take singletons from now on, unless `drain` was called in the meantime."""
         self._record.draining = False
-        self._transport.submit(self._record.write)
+        self._record.changed()
 
     def parked(self) -> int:
         """The number of states that are parked here until a live owner takes them."""
-        return self._host.parked()
+        return self._host.keeper.count()
 
     async def drain(self, deadline_s: float) -> DrainReport:
         """Hand over everything that runs here, and take no more singletons. Needs a quorum and another node.
@@ -443,193 +345,18 @@ class Singletons:
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
-        until = self._clock.monotonic() + deadline_s
         self._record.drained = True
-        self._transport.submit(self._record.write)
-        here = dict.fromkeys(runner.name for runner in self._host.owned())
-        moved = self._host.moved
-        moved.difference_update(here)  # they had moved away before, and have come back
-        last_s = min(self._giving_up_s(), deadline_s / 2)
-        await self._until(lambda: self._empty() or not self._can_hand_over(), deadline_s - last_s)
-        here.update(dict.fromkeys(runner.name for runner in self._host.owned()))
-        await self.give_up(last_s)
-        if self._parking.in_memory:
-            await save_parked(self._host, until - self._clock.monotonic())
-        left = [name for name in here if name not in moved]
-        parked = [name for name in self._parking.names() if name not in here]  # from before the drain
-        await stay_for_others(self._host, until)
-        return DrainReport(len(here) - len(left), tuple(map(decode_name, left + parked)))
+        self._record.changed()
+        return await drain(self._host, deadline_s)
 
     async def stop(self) -> None:
         """Give up what runs here, and stop taking part."""
         await self.give_up()
-        if self._tick_timer is not None:
-            self._tick_timer.cancel()
-        self._session_watch.cancel()
-        self._leader_watch.cancel()
-        self._directory.close()
-        self._sweeper.close()
-        await self._router.close()
-        await self._transport.close()
-        await self._parking.retry(last=True)
-        report_unsaved(self._host)
-        self._parking.close()
-
-    # Events from the parts (see `Reader` and `DirectoryListener`)
-
-    def message_arrived(self, name: bytes, item: object) -> None:
-        if isinstance(item, REPLIES):
-            self._router.message_arrived(name, item)
-            return
-        try:
-            self._host.message_arrived(name, item)
-        except DecodeError as error:
-            log.warning("dropped an invalid message for a singleton: %s", error)
-
-    def host_down(self, host: Pid) -> None:
-        self._host.host_down(host)
-        self._router.host_down(host)
-
-    def not_sent(self, host: Pid, name: bytes) -> None:
-        self._host.not_sent(host, name)
-        self._router.not_sent(host, name)
-
-    def node_up(self, node: str, creation: int) -> None:
-        self._router.node_up(node, creation)
-
-    def want_changed(self, name: bytes) -> None:
-        self._transport.submit(self._host.want_changed, name)
-        self._transport.submit(self._router.want_changed, name)
-        self._controller.changed(name)
-
-    def partitioned_changed(self, partition: bytes, name: bytes) -> None:
-        self._transport.submit(self._host.partitioned_changed, partition, name)
-
-    def place_changed(self, name: bytes) -> None:
-        self._transport.submit(self._host.place_changed, name)
-        self._controller.changed(name)
-
-    def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        self._transport.submit(self._host.owner_changed, name, own, revision)
-        self._transport.submit(self._router.owner_changed, name, own, revision)
-        self._controller.changed(name)
-
-    def failure_changed(self, name: bytes) -> None:
-        self._controller.failure_changed(name)
-        self._transport.submit(self._router.failure_changed, name)
-
-    def members_changed(self) -> None:
-        self._controller.members_changed()
-
-    def _session_changed(self, session: int, opened: bool) -> None:
-        if not opened and not self._host.is_idle():
-            self._report_lost()
-            self._record.clear_up()
-        if opened and not self._record.first_session:
-            # Until now, this node's copy of the store may have been long out of date, with owners that are dead.
-            self._record.first_session = session
-            self._transport.submit(self._directory.listen, self)
-        self._transport.submit(self._host.session_changed, session, opened)
-        if opened:
-            self._transport.submit(self._record.write)
-
-    def _report_lost(self) -> None:
-        """Log that the session is lost, and whether that is because this node's event loop did not run."""
-        now = self._clock.monotonic()
-        stood_s = max(now - self._due, self._late_s[-1])
-        why = "the store did not confirm it in time"
-        if stood_s >= STOOD_S:
-            stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
-            if stack is not None and "_session_changed" in stack:
-                stack = None  # the stack was taken only now
-            why = f"the event loop of this node did not run for {stood_s:.1f} s"
-            why += (
-                f", and was last seen in\n{stack}"
-                if stack
-                else ". Its process was paused, or got no CPU time"
-            )
-        log.warning(
-            "the session of %s has ended, so its singletons stop, and may start on other nodes: %s",
-            self._node.name,
-            why,
-        )
-
-    def _warn_of_many(self) -> None:
-        count = len(self._directory.wants) - self._directory.partitions
-        if count >= self._many:
-            self._many = 4 * count
-            log.warning(
-                "%d singletons have an owner each, so a failover may take several seconds longer. Set `partitioned = True` in "
-                "classes that have thousands",
-                count,
-            )
-
-    def _ownership_changed(self) -> None:
-        self._changed.set()
-
-    def _tick(self) -> None:
-        now = self._clock.monotonic()
-        self._late_s.append(now - self._due)
-        self._due = now + TICK_S
-        self._tick_timer = self._clock.call_later(TICK_S, self._tick)
-        self._directory.tick(self._clock.monotonic())
-        self._transport.submit(self._host.tick)
-        self._transport.submit(self._router.tick)
-        self._transport.submit(self._record.write)
-        self._controller.tick()
-        self._start_only_ones()
-        self._warn_of_many()
-        self._changed.set()
-
-    # Internal
-
-    def _find_local(self, name: bytes, fence: int, key: bytes) -> ProcessControl | None:
-        """See `FindLocal`."""
-        runner = self._host.runners.get(name)
-        instance = None if runner is None else runner.instance
-        if instance is None or instance.fence != fence:
-            return None
-        if instance.began is not None:
-            instance.mark_used()
-        if isinstance(instance.server, Partition):
-            return instance.server.reachable(key)
-        return None if key else instance.control
-
-    def _empty(self) -> bool:
-        """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""
-        return (
-            not self._host.owned()
-            and not self._host.given
-            and not any(runner.routers for runner in self._host.runners.values())
-        )
-
-    def _can_hand_over(self) -> bool:
-        """Whether another node could take something that runs here. True if nothing runs here."""
-        owned, directory = self._host.owned(), self._directory
-        others = [member for node, member in directory.members.items() if node != self._node.name]
-        wants = (directory.wants[runner.name] for runner in owned if runner.name in directory.wants)
-        return not owned or any(member.takes(want.kind, want.where) for want in wants for member in others)
-
-    def _giving_up_s(self) -> float:
-        """The time for jobs, a message in progress, `hand_over` and the store, and for tasks to clean up."""
-        return 4 * self._host.config.park_s + self._node.kernel.config.exit_deadline_s
+        await self._parts.close()
 
     async def give_up(self, limit_s: float | None = None) -> None:
         """Stop what runs here, and start nothing more. The states become checkpoints, or are parked.
 
         Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
         """
-        self._transport.submit(self._host.close)
-        idle = self._until(self._host.is_idle, limit_s)
-        if limit_s is not None:
-            return await idle
-        await while_falling(self._host.pacer, idle, self.running, self._giving_up_s())
-
-    async def _until(self, done: Any, limit_s: float | None) -> None:
-        try:
-            async with timeout(self._clock, limit_s):
-                while not done():
-                    self._changed.clear()
-                    await self._changed.wait()
-        except TimeoutError:
-            return
+        await give_up(self._host, limit_s)

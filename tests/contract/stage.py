@@ -38,12 +38,8 @@ def subject_of(kind, style, **attributes):
 
 
 def subjects_of(*styles, **attributes):
-    """A subject of each kind for each style. A partitioned class may not define `reconcile`."""
-    return [
-        subject_of(kind, style, **attributes)
-        for kind, style in itertools.product(KINDS, styles)
-        if kind != "partitioned" or style.reconcile is quorate.Singleton.reconcile
-    ]
+    """A subject of each kind for each style."""
+    return [subject_of(kind, style, **attributes) for kind, style in itertools.product(KINDS, styles)]
 
 
 class Stage:

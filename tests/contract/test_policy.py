@@ -7,7 +7,7 @@
 | a failed start | other nodes try | again in place, after 0.1 to 30 s | its callers fail immediately |
 | a call outlasts a move's deadline | the move is called off, unless the node stops | the call is aborted | the same |
 | what goes with a move | the result of `hand_over` | the same, up to 1 MiB | the same, up to 1 MiB |
-| a parked state arrives | it is adopted if the object is unused, else reconciled | adopted if unused | the same |
+| a parked state arrives | it is adopted if the object is unused, else reconciled | the same | the same |
 | `retire` | the name ends | the name ends | the next message starts a new one |
 
 For each kind, a fence never falls: `on_stage` checks that at the end of each test.
@@ -22,7 +22,7 @@ import pytest
 import quorate
 
 from .probes import DurableProbe, Probe, Reconciles
-from .stage import CLIENT, FIRST, SECOND, on_stage
+from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage
 
 IDLE_S = 0.5
 DEADLINE_S = 30  # of a move
@@ -247,9 +247,8 @@ async def come_back(stage):
 
 
 def assert_offered(stage, offer):
-    """A singleton got exactly this in `reconcile`. An entity may have got it."""
-    assert stage.world.offered["singleton/Reconciles"] == [offer]
-    assert stage.world.offered["entity/Reconciles"] in ([], [offer])
+    """Each object that defines `reconcile` got exactly this."""
+    assert stage.world.offered == {f"{kind}/Reconciles": [offer] for kind in KINDS}
 
 
 @on_stage(Probe, Reconciles, DurableProbe)

@@ -23,7 +23,7 @@ def test_the_page_has_one_entry_for_each_public_error() -> None:
     public = {name: vars(module).get(name) for module in modules for name in module.__all__}
     errors = {name for name, one in public.items() if isinstance(one, type) and issubclass(one, Exception)}
     errors -= {"QuorateError", "CallRejected"}  # no caller gets the latter
-    assert sorted(ENTRIES) == sorted(errors | {"Removed"})
+    assert sorted(ENTRIES) == sorted(errors)
 
 
 def test_every_link_leads_to_an_entry() -> None:

@@ -18,20 +18,17 @@ from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim, Durable
-from quorate.registry.entities.activation import Activation
-from quorate.registry.entities.held_process import HeldProcess
-from quorate.registry.entities.reminders import Reminder, Reminders
-from quorate.registry.entities.singleton import Singleton
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.names.available import AvailableNames
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
+from quorate.registry.objects.reminders import Reminder, Reminders
+from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.parking import ParkedState, Parking
-from quorate.registry.singletons import handoff
-from quorate.registry.singletons.instance import Instance
-from quorate.registry.singletons.ownership_machine import Phase
-from quorate.registry.singletons.runner_base import RunnerBase
+from quorate.registry.shards.activation import Activation, Handed
+from quorate.registry.shards.shard import Shard
+from quorate.registry.shards.site import Site
 
 Planted = AbstractContextManager[Any]
 LATER_S = 0.2
@@ -97,10 +94,10 @@ def acts_after_its_lease() -> Planted:
 def gate_left_open() -> Planted:
     """A singleton's handler goes on whatever has become of its node's session."""
 
-    def gate(self: RunnerBase, instance: Instance) -> Callable[[], bool]:
+    def gate(self: Site, session: int) -> Callable[[], bool]:
         return lambda: True
 
-    return patch.object(RunnerBase, "gate", gate)
+    return patch.object(Site, "gate", gate)
 
 
 def background_work_goes_on() -> Planted:
@@ -125,15 +122,15 @@ def large_state_forgotten() -> Planted:
 
 def handoff_loses_state() -> Planted:
     """A singleton that has handed its state over goes on with its messages until the new owner is there."""
-    take_state = handoff.take_state
+    collect = Shard.collect
 
-    async def hasty(runner: RunnerBase, instance: Instance, phase: Phase) -> bool:
-        taken = await take_state(runner, instance, phase)
-        if taken and instance.control is not None and runner.machine.phase is Phase.LEAVING:
-            instance.control.release()
-        return taken
+    async def hasty(self: Shard) -> Handed | None:
+        cargo = await collect(self)
+        if (one := self.active.get(b"")) is not None and one.control is not None and self.lease.valid():
+            one.control.release()
+        return cargo
 
-    return patch.object(handoff, "take_state", hasty)
+    return patch.object(Shard, "collect", hasty)
 
 
 # -- states ------------------------------------------------------------------------------------------------------
@@ -141,22 +138,19 @@ def handoff_loses_state() -> Planted:
 
 def no_hand_over_erases() -> Planted:
     """The None of the default `hand_over` counts as a state."""
-
-    async def hand_over(self: Singleton[Any]) -> object:
-        return await usual(self) if self._quorate_hands_over else None
-
-    usual = Singleton._quorate_hand_over
-    return patch.object(Singleton, "_quorate_hand_over", hand_over)
+    usual = Activation.last_save
+    return patch.object(Activation, "last_save", lambda self: usual(self) if self.key else None)
 
 
 def half_a_message_is_kept() -> Planted:
     """What `hand_over` returns after a message was cut off replaces the checkpoint."""
-    return patch.object(HeldProcess, "interrupted", False)
+    return patch.object(Activation, "interrupted", False)
 
 
 def idle_entity_erased() -> Planted:
     """An entity that has nothing to hand over saves None."""
-    return patch.object(Activation, "last_save", lambda self: None)
+    usual = Activation.last_save
+    return patch.object(Activation, "last_save", lambda self: None if self.key else usual(self))
 
 
 def job_recorded_before_its_state() -> Planted:

@@ -25,21 +25,15 @@ from quorate.consensus.state.commands import CloseSession, OpenSession, Request,
 from quorate.consensus.state.machine import SWEEP_KEYS, StoreMachine
 from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
-from quorate.core import Backlog, Dependents, Pid, Process, ProcessControl
+from quorate.core import Dependents, Pid, Process
 from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
-from quorate.registry import Claim, Durable
-from quorate.registry.entities.held_process import Handed
-from quorate.registry.entities.pacer import Pacer
+from quorate.registry import Claim, Durable, Name
 from quorate.registry.names.strong import StrongNames
+from quorate.registry.records.keys import OWNERS
 from quorate.registry.records.parking import ParkedState, Parking
-from quorate.registry.records.singleton_records import OwnerRecord
-from quorate.registry.singletons import handoff
-from quorate.registry.singletons.host import Host
-from quorate.registry.singletons.instance import Instance
-from quorate.registry.singletons.ownership_machine import Ownership, Phase
-from quorate.registry.singletons.runner import SingletonRunner
+from quorate.registry.shards.site import Site
 from tests.consensus.engines.raft.virtual import run_virtual
 from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put
@@ -49,6 +43,7 @@ from tests.contract.stage import staged, subject_of
 from tests.core.nodes import A, B
 from tests.core.nodes import World as ProcessWorld
 from tests.registry.groups.support import Box, member, merge, on, owner
+from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
 from .bugs import BUGS
@@ -290,61 +285,25 @@ def a_claim_ends_with_its_session() -> bool:
 
 
 def the_gate_closes_with_the_session() -> bool:
-    store = SimpleNamespace(session=SimpleNamespace(id=0))
-    host = SimpleNamespace(store=store, _gate_of=(0, None))
-    host.gate = lambda session: Host.gate(cast(Host, host), session)
-    runner = SimpleNamespace(host=host)
-    instance = SimpleNamespace(own=SimpleNamespace(session=7))
-    return not SingletonRunner.gate(cast(SingletonRunner, runner), cast(Instance, instance))()
-
-
-class HeldProcess:
-    """What a runner holds of a process."""
-
-    def __init__(self) -> None:
-        self.held = False
-        self.used = self.at_rest = False
-        self.reentrant_calls = 0
-        self.dependents = SimpleNamespace(used=False, ended=self.drain)
-
-    def hold(self) -> None:
-        self.held = True
-
-    def release(self) -> None:
-        self.held = False
-
-    async def drain(self) -> None:
-        pass
-
-    async def drained(self, clock: object, limit_s: float) -> bool:
-        return True
-
-    def submit(self, function: object) -> "asyncio.Future[Handed]":
-        handed: asyncio.Future[Handed] = asyncio.get_running_loop().create_future()
-        handed.set_result(Handed("state", b"state"))
-        return handed
+    site = SimpleNamespace(store=SimpleNamespace(session=SimpleNamespace(id=0)), _gate_of=(0, None))
+    return not Site.gate(cast(Site, site), 7)()
 
 
 def a_singleton_that_has_handed_over_handles_nothing() -> bool:
-    process = HeldProcess()
+    async def main() -> bool:
+        async with Singles("ab", Ledger) as singles:
+            ref = await singles["a"].get(Name(Ledger, "x"), pin=singles.full("a"))
+            await singles.soon(ref.call(Ledger.add, 1))
+            commit = next_write(singles.stores["a"], OWNERS, "hangs")
+            await singles["a"].move("x", singles.full("b"))
+            await singles.until(lambda: commit.count == 1)
+            ref.cast(Ledger.add, 1)
+            await singles.clock.pass_time(0.1)
+            commit.end()
+            await singles.runs_on("x", "b")
+            return await singles.soon(ref.call(Ledger.add, 0)) == 2
 
-    async def main() -> None:
-        async with ProcessWorldOf() as world:
-            host = SimpleNamespace(
-                clock=world.clock,
-                now=world.clock.monotonic,
-                config=SimpleNamespace(drain_s=1.0),
-                pacer=Pacer(await world.node("pacing@host:1"), Backlog(world.clock)),
-            )
-            runner = object.__new__(SingletonRunner)  # of which nothing but these is looked at
-            runner.host, runner.term = cast(Host, host), "name"
-            runner.machine = cast(Ownership, SimpleNamespace(attempt=1, phase=Phase.LEAVING, closing=False))
-            instance = Instance(OwnerRecord("n", 1, Pid("n", 1, 1)))
-            instance.control = cast(ProcessControl, process)
-            assert await handoff.take_state(runner, instance, Phase.LEAVING)
-
-    run(main())
-    return process.held
+    return run(main())
 
 
 def a_task_of_a_gated_process_belongs_to_it() -> bool:

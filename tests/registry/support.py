@@ -672,14 +672,15 @@ def to_node(node: str) -> Callable[[Put], bool]:
 # -- private parts -------------------------------------------------------------------------------------------
 
 LIMITS = {
-    "expiry_s": ["singletons.earlier_states.EXPIRY_S"],
-    "offers_under_way": ["singletons.earlier_states.UNDER_WAY"],
-    "refusals": ["singletons.earlier_states.REFUSALS_LIMIT"],
-    "state_bytes": ["singletons.earlier_states.STATE_BYTES", "singletons.handoff.STATE_BYTES"],
+    "expiry_s": ["custody.histories.EXPIRY_S", "custody.tenure.EXPIRY_S"],
+    "offers_under_way": ["custody.keeper.UNDER_WAY"],
+    "refusals": ["custody.keeper.REFUSALS_LIMIT"],
+    "state_bytes": ["custody.keeper.STATE_BYTES", "singletons.owner.STATE_BYTES"],
     "unknown_names": ["singletons.host.WAITING_LIMIT"],
     "unknown_names_at_a_tick": ["singletons.host.WAITING_AT_A_TICK"],
-    "held_for_a_partitioned_singleton": ["entities.singleton_partition.HELD_LIMIT"],
-    "singletons_before_advice": ["singletons.service.MANY"],
+    "held_for_a_partitioned_singleton": ["shards.shard.HELD_LIMIT"],
+    "bytes_held_for_a_partitioned_singleton": ["shards.shard.HELD_LIMIT_BYTES"],
+    "singletons_before_advice": ["singletons.parts.MANY"],
 }
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from quorate.jepsen_like.runs.runner import RunSpec, run
-from quorate.registry.entities.schedule import Schedule, Timetable
+from quorate.registry.objects.schedule import Schedule, Timetable
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.consensus import Delete, Put
 from quorate.core import Ref, pack, sleep
-from quorate.registry import DoesNotStart, Name
+from quorate.registry import DoesNotStart, Name, Singleton
 from quorate.registry.records.keys import (
     ENTITIES,
     PartitionName,
@@ -29,9 +29,10 @@ LARGE = b"x" * 1_200_000
 
 
 class Cart(Ledger):
-    """An entity whose `hand_over` can be made to fail."""
+    """An entity that merges no states, and whose `hand_over` can be made to fail."""
 
     idle_after_s: ClassVar[float | None] = 5.0
+    reconcile = Singleton.reconcile
     fails = False
     refuses = 0
     takes_s = 0.0
@@ -402,7 +403,7 @@ def test_an_entity_that_is_called_while_its_partition_moves_continues_from_its_l
             await turns(60)
             await singles[owner].move(part, singles.full(there))
             await turns(60)
-            next_write(singles.stores[owner], ENTITIES, "fails")
+            next_write(singles.stores[owner], ENTITIES, "fails", only=of_state(105))
             assert await singles.soon(calling) == 1105
             await singles.until(lambda: singles.owner_or_none(part) == there, 60.0)
             assert await singles.soon(cart(singles, there, key).call(Cart.add, 0)) == 1105
@@ -529,10 +530,8 @@ def test_a_later_state_is_neither_cleared_nor_replaced_by_one_that_was_left(
                 singles.heal(first)
             else:
                 await singles.soon(cart(singles, now, key).call(Cart.clear))
-                await come_back(singles, first)
-                now = other(singles.owner(part))
                 slow = next_write(singles.stores[now], record, "hangs", op=Delete)
-                await singles[now].move(part, singles.full(now))
+                singles.heal(first)
             await singles.until(lambda: slow.count == 1)
             ref = cart(singles, now, key)
             if writer == "the entity":

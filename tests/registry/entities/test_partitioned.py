@@ -238,17 +238,24 @@ def test_a_pause_keeps_the_state_and_the_order_of_messages_and_holds_up_no_neigh
     simulate(main)
 
 
-def test_what_waits_for_a_paused_one_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    shrink(monkeypatch, held_for_a_partitioned_singleton=3)
+@pytest.mark.parametrize(
+    ("limit", "words"),
+    [
+        ({"held_for_a_partitioned_singleton": 3}, "3 messages wait"),
+        ({"bytes_held_for_a_partitioned_singleton": 1500}, "1,500 bytes wait"),
+    ],
+)
+def test_what_waits_for_a_paused_one_is_bounded(monkeypatch, limit, words) -> None:
+    shrink(monkeypatch, **limit)
 
     async def main() -> None:
         async with cluster(Bot) as sim:
             ref = await bot(sim)
             await sim.node("n1").singletons.pause(X)
             await sim.run_for(1)
-            for number in range(3):
-                ref.cast(Bot.note, number)
-            with pytest.raises(MailboxFull, match="3 messages wait"):
+            for _ in range(3):
+                ref.cast(Bot.note, "x" * 1000)
+            with pytest.raises(MailboxFull, match=words):
                 await ref.call(Bot.read)
 
     simulate(main)
@@ -518,8 +525,3 @@ def test_the_log_advises_partitions_once(
 
     simulate(main)
     assert caplog.text.count("3 singletons have an owner each") == 1
-
-
-def test_a_partitioned_class_cannot_reconcile() -> None:
-    with pytest.raises(TypeError, match="reconcile would never be called"):
-        type("Merging", (Bot,), {"reconcile": lambda self, parked: None})

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.registry.entities.schedule import (
+from quorate.registry.objects.schedule import (
     CLOCKS_S,
     Cron,
     Missed,

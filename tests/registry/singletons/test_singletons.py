@@ -163,9 +163,7 @@ def test_a_node_that_only_asks_for_a_singleton_does_not_run_any() -> None:
             assert status.error is not None and "no node exports" in status.error
             waiting = asyncio.ensure_future(refs[0].within(1.0).call(Work.where))
             await singles.until(waiting.done)
-            with pytest.raises(
-                CallTimeout, match=r"singleton 0, which no running node can start because none exports"
-            ):
+            with pytest.raises(CallTimeout, match=r"singleton 0 \(no node exports"):
                 await waiting
             singles.nodes["b"].export(Work)
             for ref in refs:

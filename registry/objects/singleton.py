@@ -155,7 +155,7 @@ class Singleton(GenServer, Generic[State]):
     partitioned: ClassVar[bool] = False
     """New singletons of this class share 1,024 owners, instead of having one each. Set it if there are thousands of them.
 
-    They move together, their states have at most 1 MiB, and the class cannot define `reconcile`.
+    They move together, and their states have at most 1 MiB.
     """
 
     idle_after_s: ClassVar[float | None] = 300.0
@@ -213,10 +213,6 @@ class Singleton(GenServer, Generic[State]):
         if type(cls.state_version) is not int or cls.state_version < 0:
             raise TypeError(
                 f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
-            )
-        if cls.partitioned and cls._quorate_reconciles:
-            raise TypeError(
-                f"{cls.__qualname__} is partitioned, so its reconcile would never be called; remove one of the two"
             )
         if cls.state_version:
             methods.pop("upgrade", None)
@@ -551,26 +547,6 @@ async def _run(server: Singleton[Any]) -> None:
     except Exception as error:
         server._quorate_failure = error
         raise
-
-
-async def release(server: Singleton[Any], control: ProcessControl) -> object:
-    """Stop everything that the singleton has started, then call `hand_over`."""
-    assert control.dependents is not None
-    await control.dependents.ended()
-    control.dependents.exempt()
-    state = await server._quorate_hand_over()
-    await control.dependents.ended()
-    return state
-
-
-async def finish_release(
-    server: Singleton[Any], control: ProcessControl, result: Awaitable[object]
-) -> object:
-    """The rest of `release`, after `hand_over` has returned `result`."""
-    assert control.dependents is not None
-    state = marked(server, await result)
-    await control.dependents.ended()
-    return state
 
 
 def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:

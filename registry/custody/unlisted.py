@@ -12,15 +12,14 @@ from typing import Any
 
 from quorate.consensus import KeyValue, StoreError
 from quorate.core import Disk, QuorateError, Ref, sleep
-from quorate.registry.entities.singleton import Parked, Singleton
+from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.records.keys import WANTS, decode_name
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import decode_spec
 from quorate.registry.records.state_files import DIRECTORY
 from quorate.registry.records.unlisted import RECEIVED, decode_unlisted, read_file, unlisted_paths
 from quorate.registry.routing.messages import FORMAT, RECONCILE
-
-from .context import HostContext
+from quorate.registry.shards.site import Site
 
 log = logging.getLogger("quorate.registry")
 
@@ -28,21 +27,19 @@ TRIES = 5  # at each start of the node
 RETRY_S = 1.0
 
 
-def offer_unlisted(host: HostContext, ref: Callable[[bytes], Ref[Any]], disk: Disk | None) -> None:
+def offer_unlisted(site: Site, ref: Callable[[bytes], Ref[Any]], disk: Disk | None) -> None:
     """Let this node receive such states, and begin to offer its own. `ref(name)` leads to a singleton."""
-    host.node.exports.export(Parked, f"quorate.singleton.{FORMAT}.Parked")
+    site.node.exports.export(Parked, f"quorate.singleton.{FORMAT}.Parked")
     if disk is not None:
         for _, paths in groupby(unlisted_paths(disk), lambda path: path.partition("-")[0]):
-            host.transport.task(_offer_all(host, ref, disk, list(paths)))
+            site.transport.task(_offer_all(site, ref, disk, list(paths)))
 
 
-async def _offer_all(
-    host: HostContext, ref: Callable[[bytes], Ref[Any]], disk: Disk, paths: list[str]
-) -> None:
+async def _offer_all(site: Site, ref: Callable[[bytes], Ref[Any]], disk: Disk, paths: list[str]) -> None:
     """Offer the states of one singleton, the oldest first."""
     for path in paths:
         try:
-            why = await _offer(host, ref, decode_unlisted(read_file(disk, path)))
+            why = await _offer(site, ref, decode_unlisted(read_file(disk, path)))
             if why is None:
                 disk.remove(path)
                 await disk.sync_dir(DIRECTORY)
@@ -57,23 +54,23 @@ async def _offer_all(
             )
 
 
-async def _offer(host: HostContext, ref: Callable[[bytes], Ref[Any]], parked: ParkedState) -> str | None:
+async def _offer(site: Site, ref: Callable[[bytes], Ref[Any]], parked: ParkedState) -> str | None:
     """Returns why the state is still needed, or None. Raises `DecodeError`."""
-    want, received = await _read(host, WANTS + parked.name), await _read(host, RECEIVED + parked.name)
+    want, received = await _read(site, WANTS + parked.name), await _read(site, RECEIVED + parked.name)
     if want is None or want.create_revision > parked.fence:
         return None  # the singleton was removed since
-    fences = None if received is None else host.codec.decode(received.value)
+    fences = None if received is None else site.codec.decode(received.value)
     if isinstance(fences, list) and parked.fence in fences:
         return None
-    name, exported = decode_name(parked.name), decode_spec(host.codec, want).kind
+    name, exported = decode_name(parked.name), decode_spec(site.codec, want).kind
     why = ""
     for tries in range(TRIES):
-        await sleep(host.clock, RETRY_S * (2**tries - 1))
-        kind = host.runnable(exported)
+        await sleep(site.clock, RETRY_S * (2**tries - 1))
+        kind = site.runnable(exported)
         if kind is None:
             why = f"this node does not export {exported}, the class of the singleton {name!r}"
             continue
-        state = host.decode_state(parked.data)
+        state = site.decode_state(parked.data)
         if state is None:
             return None
         if kind.reconcile is Singleton.reconcile:
@@ -82,7 +79,7 @@ async def _offer(host: HostContext, ref: Callable[[bytes], Ref[Any]], parked: Pa
             )
         try:
             offer = Parked(state, parked.fence, parked.node)
-            await host.kernel.ask(ref(parked.name).pid, RECONCILE, (offer,), {}, None)
+            await site.kernel.ask(ref(parked.name).pid, RECONCILE, (offer,), {}, None)
         except QuorateError as error:
             why = f"reconcile() of the singleton {name!r} has failed ({error})"
         else:
@@ -90,10 +87,10 @@ async def _offer(host: HostContext, ref: Callable[[bytes], Ref[Any]], parked: Pa
     return why
 
 
-async def _read(host: HostContext, key: bytes) -> KeyValue | None:
+async def _read(site: Site, key: bytes) -> KeyValue | None:
     """Waits until the cluster has a majority."""
     while True:
         try:
-            return await host.store.get(key)
+            return await site.store.get(key)
         except StoreError:
-            await sleep(host.clock, RETRY_S)
+            await sleep(site.clock, RETRY_S)

@@ -1,0 +1,120 @@
+"""What this node knows of the earlier owners of shards: their histories and checkpoints, and which of their nodes are there."""
+
+import asyncio
+from dataclasses import replace
+from math import inf
+
+from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
+from quorate.registry.records.keys import CHECKPOINTS, HISTORIES
+from quorate.registry.records.singleton_records import (
+    Checkpoint,
+    History,
+    Missing,
+    decode_checkpoint,
+    decode_history,
+    encode_checkpoint,
+    encode_history,
+)
+from quorate.registry.shards.lease import revision_of
+from quorate.registry.shards.site import Site
+
+EXPIRY_S = 600.0  # for which a node may be away, before the states that it may have are given up
+SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
+
+
+class Histories:
+    """The records are read from this node's copy of the store. Whatever decodes one raises `DecodeError`."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._store = site.store
+        self._members = site.directory.members
+        self._session_since = inf
+        self._sessions: asyncio.Task[set[str] | None] | None = None
+        self._watched: dict[str, None] = {}
+
+    # Records
+
+    def stored(self, name: bytes) -> History:
+        return decode_history(self._site.codec, self._store.peek(HISTORIES + name).value)
+
+    def of(self, name: bytes) -> History:
+        """The history without states that never existed. Otherwise, it would grow whenever an owner leaves nothing."""
+        history = self.stored(name)
+        void = {state.fence for state in history.missing if self._never_existed(state)}
+        return history.without(void) if void else history
+
+    def checkpoint(self, name: bytes) -> KeyValue | None:
+        return self._store.peek(CHECKPOINTS + name).value
+
+    def saved_by(self, checkpoint: KeyValue | None) -> int:
+        """The ownership that wrote a checkpoint; 0 if there is none."""
+        return 0 if checkpoint is None else decode_checkpoint(self._site.codec, checkpoint).fence
+
+    def as_known(self, name: bytes) -> list[Compare]:
+        """The history and the checkpoint are still as this node knows them."""
+        records = [HISTORIES + name, CHECKPOINTS + name]
+        return [unchanged(key, revision_of(self._store.peek(key).value)) for key in records]
+
+    def put(self, name: bytes, history: History, fence: int, node: str | None) -> Put:
+        """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`."""
+        return Put(
+            HISTORIES + name, encode_history(self._site.codec, replace(history, fence=fence, node=node))
+        )
+
+    def put_checkpoint(self, name: bytes, fence: int, data: bytes) -> Put:
+        """Raises `TooLarge`."""
+        return Put(CHECKPOINTS + name, encode_checkpoint(self._site.codec, Checkpoint(fence, data)))
+
+    # Nodes
+
+    def session_changed(self, *, opened: bool) -> None:
+        self._session_since = self._site.now() if opened else inf
+
+    def away_s(self, node: str) -> float:
+        """For how long a node has been no member. Only this node's present session counts, so an outage of the store does not."""
+        if node in self._members:
+            return 0.0
+        left_at = self._site.directory.left_at.get(node, -inf)
+        return max(0.0, self._site.now() - max(self._session_since, left_at))
+
+    def is_gone(self, node: str) -> bool:
+        """Whether a node has been away for so long that the states on it expire. If not, `any_gone` will say when."""
+        gone = self.away_s(node) >= EXPIRY_S
+        if not gone:
+            self._watched[node] = None
+        return gone
+
+    def any_gone(self) -> bool:
+        watched, self._watched = self._watched, {}
+        return bool([node for node in watched if self.is_gone(node)])
+
+    def left_nothing(self, state: Missing) -> bool:
+        """Whether a state that the store lists as missing certainly does not exist, because its node has none."""
+        member = self._members.get(state.node)
+        return member is not None and state.fence < member.nothing_before
+
+    def _never_existed(self, state: Missing) -> bool:
+        """Whether the ownership has certainly ended without any state that was not in the store.
+
+        Then no node has it either. A node that has started again since, or has lost its disk, cannot tell.
+        """
+        member = self._members.get(state.node)
+        return member is not None and 0 < member.since <= state.fence < member.nothing_before
+
+    async def has_session(self, node: str) -> bool:
+        """Whether a node has a session, though it may not be a member yet. True if the store does not say."""
+        if self._sessions is None:
+            self._sessions = self._site.task(self._read_sessions())
+            self._site.clock.call_later(SESSIONS_S, self._forget_sessions)
+        holders = await asyncio.shield(self._sessions)
+        return holders is None or node in holders
+
+    async def _read_sessions(self) -> set[str] | None:
+        try:
+            return {session.holder for session in await self._store.sessions()}
+        except StoreError:
+            return None
+
+    def _forget_sessions(self) -> None:
+        self._sessions = None

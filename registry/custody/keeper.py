@@ -1,0 +1,378 @@
+"""The states that are parked on this node: it offers them until an owner has them. `machine.py` decides.
+
+A state that `reconcile` refuses is offered again after growing delays, and finally set aside. All methods that do not wait run inside
+`SingletonTransport.submit`.
+"""
+
+import asyncio
+import heapq
+import logging
+from collections import Counter
+from collections.abc import Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from quorate.consensus import Put, StoreError, absent, unchanged
+from quorate.core import DecodeError, Pid, Subject, backoff_s, sleep, slices, timeout
+from quorate.registry.logs import log_about
+from quorate.registry.placement.choice import version_order
+from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, decode_name
+from quorate.registry.records.parking import ParkedState, Parking
+from quorate.registry.records.singleton_records import (
+    CHECKPOINT_BYTES,
+    STATE_BYTES,
+    History,
+    OwnerRecord,
+    encode_assignment,
+)
+from quorate.registry.routing.bulk import Bulk, WithState, large_states
+from quorate.registry.routing.messages import NoParkedState, ParkedStateOffer, ParkedStateRequest
+from quorate.registry.shards.lease import RETRY_S, revision_of
+from quorate.registry.shards.site import Site, some_singletons
+
+from .histories import Histories
+from .machine import Fate, fates, is_last, is_obsolete, may_become_checkpoint
+
+log = logging.getLogger("quorate.registry")
+
+FIRST_DELAY_S, MAX_DELAY_S = 1.0, 60.0
+REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because `reconcile` raises
+FETCHES_LIMIT = 5  # how often a node asks for a singleton whose state it cannot send
+FORGOTTEN = "it has expired, or the singleton has had too many owners since"
+AT_ONCE = 25  # names checked in one turn of the loop
+UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
+UNDER_WAY_S = 1.0  # ... for this long at most, because some owners may be busy for hours
+AGAIN_S = 15.0  # before a large state is offered again to an owner that may be writing it to its disk ...
+MAX_AGAIN_S = 3600.0  # ... which doubles each time, because that disk may be full
+LOOK_S = 0.02  # how often to check what the owners have handled
+WRITE_AGAIN_S = 5.0  # after the disk has failed
+NAMED_UNSAVED = 100  # singletons in one line of the log
+
+
+class Keeper:
+    def __init__(self, site: Site, parking: Parking) -> None:
+        self.site = site
+        self.parking = parking
+        self.histories = Histories(site)
+        self.bulk = Bulk(site.transport, site.clock)
+        self.given: dict[bytes, int] = {}
+        """By name: the fences under which large states moved to owners that do not have them on disk yet."""
+        self._in_hand: Counter[tuple[bytes, int]] = Counter()
+        now = site.now()
+        # By name: when it is due, and the delay after that.
+        self._next = dict.fromkeys(parking.names(), (now, FIRST_DELAY_S))
+        self._due = [(now, name) for name in sorted(self._next)]  # a heap, also with outdated entries
+        # By name: when it was offered, and the revision of its history at that time.
+        self._under_way: dict[bytes, tuple[float, int]] = {}
+        self._looking = False
+        self._asked: dict[
+            bytes, ParkedStateRequest
+        ] = {}  # requests that wait until an ownership here has ended
+        # By (name, fence): the number of refusals, and the earliest time for the next offer.
+        self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
+        self._fetches: dict[bytes, int] = {}  # see `_fetch`
+        # By name: the last large state, to whom it went, when, and how long until it may be sent again.
+        self._sent: dict[bytes, tuple[int, Pid, float, float]] = {}
+        self._write_again_at = 0.0
+
+    # For the ownerships of this node
+
+    def hold(self, name: bytes, fence: int) -> None:
+        """This ownership may still leave a state here, until `let_go`."""
+        self._in_hand[name, fence] += 1
+
+    def let_go(self, name: bytes, fence: int) -> None:
+        self._in_hand[name, fence] -= 1
+        if not self._in_hand[name, fence]:
+            del self._in_hand[name, fence]
+            self.site.transport.submit(self.changed, name)
+
+    def meanwhile(self, name: bytes, fence: int, work: Coroutine[Any, Any, object]) -> None:
+        """Run work that saves or parks the state of an ownership, which may end meanwhile."""
+        self.hold(name, fence)
+        self.site.task(work).add_done_callback(lambda _: self.let_go(name, fence))
+
+    def gave(self, name: bytes, fence: int, keeping: Coroutine[Any, Any, object]) -> None:
+        """A large state has moved to another node, and is kept here until that has it on disk."""
+        self.given[name] = fence
+        self.meanwhile(name, fence, keeping)
+
+    def _is_in_hand(self, name: bytes, fence: int) -> bool:
+        return (name, fence) in self._in_hand
+
+    def has_nothing_from_before(self, revision: int) -> bool:
+        """Whether no ownership that began before this revision may still leave a state here."""
+        return not any(fence < revision for _, fence in self._in_hand)
+
+    def count(self) -> int:
+        """The number of states that ended ownerships have left here."""
+        return len(self.parking) - sum(
+            self._is_in_hand(one.name, one.fence) for one in self.parking.interim()
+        )
+
+    def send_state(self, to: Pid, name: bytes, item: WithState) -> None:
+        """Send a message with a state to a host, in parts if it is large."""
+        if to != self.site.pid and large_states(item):
+            self.bulk.send(to, name, item)
+        else:
+            self.site.transport.send(to, name, item)
+
+    # Events
+
+    def changed(self, name: bytes) -> None:
+        """A state was parked here, an ownership has ended here, or the shard has another owner."""
+        if (ask := self._asked.pop(name, None)) is not None:
+            self.asked(name, ask)
+        if self.parking.of(name):
+            self._schedule(name, self.site.now(), FIRST_DELAY_S)
+
+    def tick(self) -> None:
+        """Called periodically."""
+        if not self._looking:
+            self._look()
+        if self.parking.is_behind and self.site.now() >= self._write_again_at:
+            self._write_again_at = self.site.now() + WRITE_AGAIN_S
+            self.site.task(self.parking.retry())
+
+    def asked(self, name: bytes, ask: ParkedStateRequest) -> None:
+        """A new owner asks for what an earlier one left here."""
+        parked, in_hand = self.parking.get(name, ask.fence), partial(self._is_in_hand, name)
+        if parked is not None and parked.interim:
+            history = self._history(name)
+            if history is not None and is_obsolete(parked, history):
+                parked = None
+            elif history is None or not is_last(parked, history, in_hand):
+                self._asked[name] = ask
+                return
+        if parked is None and in_hand(ask.fence):
+            self._asked[name] = ask
+        elif parked is None or not self._offer(ask.host, parked):
+            self.site.send(ask.host, name, NoParkedState(ask.fence))
+
+    def refused(self, name: bytes, fence: int, error: str) -> None:
+        """The owner does not take this state."""
+        if (parked := self.parking.get(name, fence)) is None:
+            return
+        count = self._refusals.pop((name, fence), (0, 0.0))[0] + 1
+        if count >= REFUSALS_LIMIT:
+            self.site.task(self._set_aside(parked, f"it was refused {count} times, the last time: {error}"))
+        else:
+            self._refusals[name, fence] = (
+                count,
+                self.site.now() + backoff_s(count, FIRST_DELAY_S, MAX_DELAY_S),
+            )
+
+    # Offers
+
+    def _schedule(self, name: bytes, at: float, delay_s: float) -> None:
+        self._next[name] = (at, delay_s)
+        heapq.heappush(self._due, (at, name))
+
+    def _is_due(self, now: float) -> bool:
+        return bool(self._due) and self._due[0][0] <= now
+
+    def _look(self) -> None:
+        """Check what is due, some names at a time, and no faster than the owners can handle it."""
+        now = self.site.now()
+        for name, (offered_at, revision) in list(self._under_way.items()):
+            if now - offered_at >= UNDER_WAY_S:
+                del self._under_way[name]  # it will be offered again
+            elif self._history_revision(name) != revision:  # its owner has probably received it
+                del self._under_way[name]
+                self.changed(name)
+        for _ in range(AT_ONCE):
+            if not self._is_due(now) or len(self._under_way) >= UNDER_WAY:
+                break
+            due, name = heapq.heappop(self._due)
+            at, delay_s = self._next.get(name, (0.0, 0.0))
+            if at == due:
+                del self._next[name]
+                if self._look_after(name, now):
+                    self._schedule(name, now + delay_s, backoff_s(1, delay_s, MAX_DELAY_S))
+                else:
+                    for table in (self.given, self._fetches, self._sent):
+                        table.pop(name, None)
+        self._looking = bool(self._under_way) or self._is_due(now)
+        if self._looking:
+            self.site.later(LOOK_S if self._under_way else 0.0, self._look)
+
+    def _history_revision(self, name: bytes) -> int:
+        return revision_of(self.site.store.peek(HISTORIES + name).value)
+
+    def _history(self, name: bytes) -> History | None:
+        """None if it cannot be decoded, which is logged."""
+        try:
+            return self.histories.stored(name)
+        except DecodeError as error:
+            term = decode_name(name)
+            log_about(self.site.node, term).error(
+                "cannot decode the history of the singleton %r: %s", term, error
+            )
+            return None
+
+    def _look_after(self, name: bytes, now: float) -> bool:
+        """Offer what the owner lacks, and delete what it has. Returns False if nothing is left to offer."""
+        site, directory, states = self.site, self.site.directory, self.parking.of(name)
+        if (history := self._history(name)) is None:
+            return True
+        own = directory.owners.get(name)
+        if own is None and directory.up_to_date and not directory.is_wanted(name):  # it was removed
+            decided = [Fate.DELETE if one.fence <= directory.known_revision else Fate.KEEP for one in states]
+        else:
+            decided = fates(states, history, partial(self._is_in_hand, name))
+        for parked, fate in zip(states, decided, strict=True):
+            _, not_before = self._refusals.get((name, parked.fence), (0, 0.0))
+            if fate is Fate.SET_ASIDE:
+                site.task(self._set_aside(parked, FORGOTTEN))
+            elif fate is Fate.DELETE:
+                self._refusals.pop((name, parked.fence), None)
+                self.parking.remove(name, parked.fence)
+            elif fate is Fate.OFFER and own is not None and own.fence > parked.fence and now >= not_before:
+                if not self._was_sent(parked, own, now) and not self._offer(own.host, parked):
+                    self._fetch(name)
+                if site.transport.reachable(own.host):
+                    self._under_way[name] = now, self._history_revision(name)
+        if Fate.DELETE in decided:
+            site.task(self.parking.written())
+        if self.parking.get(name, self.given.get(name, 0)) is None:
+            self.given.pop(name, None)
+        return Fate.KEEP in decided or Fate.OFFER in decided
+
+    def _was_sent(self, parked: ParkedState, own: OwnerRecord, now: float) -> bool:
+        """Whether the owner got this large state a short time ago, by a move or an offer."""
+        moved = own.after == parked.fence and own.host != self.site.pid and parked.large()
+        if moved and self._sent.get(parked.name, ())[:2] != (parked.fence, own.host):
+            self._sent[parked.name] = parked.fence, own.host, now, AGAIN_S
+        fence, to, at, again_s = self._sent.get(parked.name, (0, None, now, 0.0))
+        return (fence, to) == (parked.fence, own.host) and now < at + again_s
+
+    def _fetch(self, name: bytes) -> None:
+        """Assign a singleton to this node, if it may run here, because its state is too large to go to the singleton."""
+        site, directory, me = self.site, self.site.directory, self.site.node.name
+        spec, member = directory.wants.get(name), directory.members.get(me)
+        node, revision = directory.places.get(name, (me, 0))
+        fetches = self._fetches.get(name, 0)
+        if spec is None or member is None or node == me or fetches >= FETCHES_LIMIT:
+            return
+
+        async def assign() -> None:
+            key = ASSIGNMENTS + name
+            with suppress(StoreError):  # the state is offered again
+                await site.store.txn(
+                    [unchanged(key, revision)], [Put(key, encode_assignment(site.codec, me))]
+                )
+
+        other = directory.members.get(node, member)
+        older = version_order(member.labels.version) < version_order(other.labels.version)
+        if member.takes(spec.kind, spec.where) and spec.pin in (None, me) and not older:
+            self._fetches[name] = fetches + 1
+            site.task(assign())
+
+    def _offer(self, to: Pid, parked: ParkedState) -> bool:
+        """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
+        site, size = self.site, len(parked.data)
+        if to != site.pid and size > STATE_BYTES:
+            log_about(site.node, decode_name(parked.name), parked.fence).error(
+                "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
+                "It is kept here until the singleton runs on this node again.",
+                decode_name(parked.name),
+                parked.fence,
+                size,
+                STATE_BYTES,
+            )
+            return False
+        if not site.transport.reachable(to) or (size > CHECKPOINT_BYTES and site.transport.is_full(to)):
+            return True
+        self.send_state(to, parked.name, offer_of(site.pid, parked))
+        if to != site.pid and parked.large():
+            fence, last_to, _, again_s = self._sent.get(parked.name, (0, None, 0.0, 0.0))
+            again_s = (
+                backoff_s(1, again_s, MAX_AGAIN_S) if (fence, last_to) == (parked.fence, to) else AGAIN_S
+            )
+            self._sent[parked.name] = parked.fence, to, site.now(), again_s
+        return True
+
+    async def _set_aside(self, parked: ParkedState, why: str) -> None:
+        site, term = self.site, decode_name(parked.name)
+        fields = Subject(site.node.name, term, parked.fence).fields()
+        try:
+            where = await self.parking.set_aside(parked)
+        except OSError as error:
+            text = "cannot set aside the state that the singleton %r left here (fence %d), so it stays parked: %s"
+            log.error(text, term, parked.fence, error, extra=fields)
+            site.transport.submit(self._schedule, parked.name, site.now() + MAX_DELAY_S, MAX_DELAY_S)
+            return
+        text = "the state that the singleton %r left on %s (fence %d) is not offered to its owner any more: %s. %s"
+        lost = f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}"
+        log.error(
+            text,
+            term,
+            parked.node,
+            parked.fence,
+            why,
+            f"It is kept in {where}" if where else lost,
+            extra=fields,
+        )
+
+    # Before a node without a disk stops
+
+    async def pass_on(self, limit_s: float) -> None:
+        """Wait until nothing is parked here any more, for at most `limit_s` seconds.
+
+        If a singleton has an owner, that takes the state. Otherwise the store does.
+        """
+        with suppress(TimeoutError):
+            async with timeout(self.site.clock, limit_s):
+                while names := self.parking.names():
+                    async for some in slices(names):
+                        await asyncio.gather(*map(self._save_latest, some))
+                    await sleep(self.site.clock, RETRY_S)
+
+    async def _save_latest(self, name: bytes) -> None:
+        """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately."""
+        histories, checkpoint = self.histories, self.histories.checkpoint(name)
+        try:
+            for parked in self.parking.of(name)[-1:]:
+                ended = histories.of(name).ended(revision := revision_of(checkpoint))
+                may = may_become_checkpoint(parked, ended, histories.saved_by(checkpoint), revision)
+                if may and len(parked.data) <= CHECKPOINT_BYTES:
+                    then = [
+                        histories.put(name, ended.without((parked.fence, *parked.holds)), ended.fence, None),
+                        histories.put_checkpoint(name, parked.fence, parked.data),
+                    ]
+                    guards = [absent(OWNERS + name), *histories.as_known(name)]
+                    if (await self.site.store.txn(guards, then, urgent=True)).succeeded:
+                        self.parking.remove(name, parked.fence)
+        except (StoreError, DecodeError) as error:
+            term = decode_name(name)
+            log_about(self.site.node, term).info(
+                "cannot save the state of the singleton %r yet: %s", term, error
+            )
+
+    async def close(self) -> None:
+        """Log what is parked only in the memory of this node, which stops."""
+        await self.parking.retry(last=True)
+        if (names := self.parking.names()) and self.parking.in_memory:
+            log.error(
+                "%s stops and has no data directory, so the latest state of %s may be lost: neither the store nor another node has "
+                "confirmed that it has it",
+                self.site.node.name,
+                some_singletons(names, NAMED_UNSAVED),
+            )
+        self.parking.close()
+
+
+def offer_of(host: Pid, parked: ParkedState) -> ParkedStateOffer:
+    return ParkedStateOffer(
+        host,
+        parked.node,
+        parked.fence,
+        parked.data,
+        parked.revision,
+        parked.checkpoint,
+        parked.in_doubt,
+        parked.holds,
+        parked.shared,
+        parked.interrupted,
+    )

@@ -1,0 +1,249 @@
+"""Decides what becomes of the states that earlier owners of a shard have left: pure.
+
+An owner that loses its session, or that dies, may leave a state that no later owner has received. It is parked on its node, and the store
+lists it as missing (`History`). Before an owner starts, it asks the nodes on that list. While it runs, they offer what they have; it
+begins again with that, or merges it. Owners remove from the list what they have received, and only then does a node delete its copy.
+
+So a parked state counts at most once, and is deleted only after it was taken in. What cannot be taken in is set aside.
+
+An owner that begins with a state that is too large for the store parks it first, as the *interim* state of its own ownership. If it
+dies, that is what it has left. Its node offers it only if the list shows that no checkpoint of that ownership has followed.
+
+`Custody` is the side of an owner, and `tenure.py` its shell. The functions below it are the side of a node that has such states, and
+`keeper.py` is their shell.
+"""
+
+from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from quorate.registry.records.parking import ParkedState
+from quorate.registry.records.singleton_records import History, Missing
+from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
+
+NOT_KNOWN = b""  # no encoded state is empty
+# How long a state waits for that of a later owner, which may contain it: its node is away, or back.
+AWAY_S, BACK_S = 20.0, 1.0
+OVERLAP = "both this state and that of the owner contain an earlier one, and it is not known what they have in common"
+
+Found = StateTransfer | ParkedStateOffer
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Do nothing with the offer, which will be repeated."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """The state cannot be merged before those of the ownerships `first`, if at all: ask for these."""
+
+    first: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    """Nothing was done here, so begin again with the state."""
+
+
+@dataclass(frozen=True, slots=True)
+class Merge:
+    """Merge what the state has beyond `base`. Then: `merged` or `not_merged`."""
+
+    base: bytes | None
+
+
+class Custody:
+    """Which earlier states one ownership has.
+
+    `holds` are the fences of the ownerships whose states it contains. `shared` is what it has in common with a later owner that also
+    has them, until the store certainly knows that this one does. `began` is the revision of the checkpoint that it started from, or None
+    if it started from a later state.
+    """
+
+    __slots__ = ("_blank", "_merging", "_postponed", "_reconciles", "began", "expired", "holds", "shared")
+
+    def __init__(self, *, reconciles: bool, blank: bytes | None = None) -> None:
+        """`blank` is the state that an earlier version has left if the class has no `hand_over`, and took for a deletion."""
+        self.began: int | None = None
+        self.expired: tuple[int, ...] = ()  # the ownerships whose states it has given up
+        self.holds: tuple[int, ...] = ()
+        self.shared: bytes | None = None
+        self._reconciles = reconciles
+        self._blank = blank
+        self._merging: tuple[ParkedStateOffer, ...] = ()
+        self._postponed: tuple[tuple[int, float], ...] = ()  # since when offers have had to wait
+
+    # The start
+
+    def may_begin_with(self, offer: ParkedStateOffer, missing: Missing, history: History) -> bool:
+        """Whether an unused owner can take this state over. Otherwise even that one has to merge it.
+
+        It replaces the checkpoint only if it was based on exactly that one, and has no half of a message. Also, a later state that is
+        still missing may contain a part of this one, which would then count twice. A class without `reconcile` counts nothing twice.
+        """
+        if offer.interrupted or offer.revision != missing.base or offer.state == self._blank:
+            return False
+        shared = [fence for fence in offer.holds if fence in missing.before]
+        later = any(one.fence > offer.fence for one in history.missing)
+        return not (self._reconciles and later and not all(map(history.lacks, shared)))
+
+    def begin(self, found: Found | None, revision: int, history: History) -> None:
+        """It begins with a state that was sent here, or else with the checkpoint of this revision."""
+        self.began = revision if found is None else found.began if isinstance(found, StateTransfer) else None
+        if found is not None and any(one.fence == found.fence for one in history.missing):
+            self._take(held_by(found), found.state)
+
+    def awaits_state(self, history: History, *, used: bool) -> bool:
+        """Whether an earlier state is missing and this ownership is unused. Then its own state must not replace that one."""
+        return not used and self.began is not None and bool(history.without(self.holds).missing)
+
+    # Offers
+
+    def offered(
+        self, offer: ParkedStateOffer, history: History, now: float, members: Container[str], *, used: bool
+    ) -> Wait | Refuse | Restart | Merge:
+        """A node offers a state. `members` are the nodes with a session."""
+        missing = next((one for one in history.missing if one.fence == offer.fence), None)
+        if missing is None or offer.fence in self.expired or self._has(offer.fence, history):
+            return Wait()  # its node will see in the store what has become of it
+        later = [one.node for one in history.missing if offer.fence in one.before and one.node != offer.node]
+        if (
+            later
+        ):  # they may have taken the state in without recording that. Then they offer one that contains it
+            since = dict(self._postponed).get(offer.fence, now)
+            self._postponed = tuple({**dict(self._postponed), offer.fence: since}.items())
+            if now - since < (BACK_S if all(node in members for node in later) else AWAY_S):
+                return Wait()
+        base = offer.checkpoint if missing.base == offer.revision else offer.in_doubt
+        earlier = [fence for fence in offer.holds if fence in missing.before]
+        lacking = tuple([fence for fence in earlier if not self._has(fence, history)])
+        if len(lacking) < len(earlier):
+            if offer.shared == NOT_KNOWN or lacking:  # `shared` contains these too
+                return Refuse(lacking)
+            base = offer.shared
+        unused = not used and self.began == missing.base
+        if base != offer.state and unused and self.may_begin_with(offer, missing, history):
+            return Restart()
+        self._merging += (offer,)
+        return Merge(base)
+
+    def merging(self, fence: int | None) -> ParkedStateOffer | None:
+        """The offer that is being merged, if it has the state of this ownership."""
+        return next((offer for offer in self._merging if fence in held_by(offer)), None)
+
+    def merged(self, offer: ParkedStateOffer, history: History, revision: int | None) -> None:
+        """The state is merged, while the checkpoint has this revision (None: that is in doubt).
+
+        A later owner that also has it can tell what both have in common only if both states began with the same checkpoint.
+        """
+        same = any((one.fence, one.base) == (offer.fence, revision) for one in history.missing)
+        self._take(held_by(offer), offer.state if same and self.shared is None else NOT_KNOWN)
+        self.not_merged(offer)
+
+    def not_merged(self, offer: ParkedStateOffer) -> None:
+        """The state may be offered again."""
+        self._merging = tuple([one for one in self._merging if one is not offer])
+
+    def expire(self, history: History, is_gone: Callable[[str], bool]) -> list[Missing]:
+        """Give up the missing states whose nodes are gone for good, and return them."""
+        new = [one for one in history.missing if is_gone(one.node) and one.fence not in self.expired]
+        new = [one for one in new if not self._has(one.fence, history)]
+        self.expired += tuple([one.fence for one in new])
+        return new
+
+    # The store
+
+    def writing(self, holds: Sequence[int]) -> bool:
+        """A checkpoint that contains these is about to be written. Returns whether the store has to record them with it."""
+        if self.shared is not None and len(holds) < len(self.holds):
+            self.shared = NOT_KNOWN  # the next owner may begin with this checkpoint, which lacks a merge
+        return self.shared is not None
+
+    def recorded(self, holds: Sequence[int]) -> None:
+        """The store knows that this owner has these."""
+        if len(holds) == len(self.holds):  # otherwise it has taken in more since
+            self.shared = None
+
+    def renewed(self, fence: int, interim: bytes | None) -> None:
+        """The ownership `fence` goes on under a new one, so the store lists its state as missing."""
+        self._take([fence], self.shared if interim is None else interim)
+
+    def _take(self, fences: Iterable[int], shared: bytes | None) -> None:
+        if new := tuple([fence for fence in fences if fence not in self.holds]):
+            self.holds, self.shared = self.holds + new, shared
+
+    def _has(self, fence: int, history: History) -> bool:
+        """Whether it has the state that this ownership left, or will have it in a moment."""
+        return fence in self.holds or self.merging(fence) is not None or not history.lacks(fence)
+
+
+def held_by(found: Found) -> tuple[int, ...]:
+    """The fences of all ownerships whose states it contains."""
+    return (found.fence, *found.holds) if isinstance(found, ParkedStateOffer) else (found.fence,)
+
+
+def newer_states(history: History, saved_by: int) -> list[Missing]:
+    """Those that may be later than a checkpoint of the ownership `saved_by`, the newest first."""
+    return [one for one in reversed(history.missing) if one.fence >= saved_by]
+
+
+def after_release(history: History, parked: ParkedState, revision: int, unwritten: Container[int]) -> History:
+    """The history when an ownership has ended with a parked state, and with the checkpoint of this revision.
+
+    That state replaces those that it contains. But while it is `unwritten`, those stay listed that are on a disk.
+    """
+    listed = [fence for fence in parked.holds if fence not in unwritten] if parked.fence in unwritten else []
+    before = tuple([one.fence for one in history.missing if one.fence in listed])
+    left = Missing(parked.fence, parked.node, revision, before)
+    return history.without([held for held in parked.holds if held not in before]).lacking(left)
+
+
+class Fate(Enum):
+    """What a node does with a state that is parked there."""
+
+    KEEP = auto()
+    OFFER = auto()
+    DELETE = auto()
+    SET_ASIDE = auto()
+
+
+def fates(states: Sequence[ParkedState], history: History, in_hand: Callable[[int], bool]) -> list[Fate]:
+    """`in_hand(fence)`: that ownership is ending on this node, so it may still leave a later state."""
+    lacked = [one for one in states if history.lacks(one.fence) and not is_obsolete(one, history)]
+    contained = {fence for one in lacked for fence in one.holds}
+
+    def fate(one: ParkedState) -> Fate:
+        if one.fence > history.fence:
+            return Fate.KEEP  # this node's copy of the store is behind
+        if not history.knows(one.fence):
+            return Fate.SET_ASIDE
+        if not history.lacks(one.fence) or is_obsolete(one, history):
+            return Fate.DELETE
+        return Fate.OFFER if is_last(one, history, in_hand) and one.fence not in contained else Fate.KEEP
+
+    return [fate(one) for one in states]
+
+
+def is_obsolete(parked: ParkedState, history: History) -> bool:
+    """Whether this is an interim state, and its ownership has ended with a later checkpoint."""
+    return parked.interim and any(
+        one.fence == parked.fence and one.base != parked.revision for one in history.missing
+    )
+
+
+def is_last(parked: ParkedState, history: History, in_hand: Callable[[int], bool]) -> bool:
+    """Whether this is certainly the last state of its ownership."""
+    listed = any((one.fence, one.base) == (parked.fence, parked.revision) for one in history.missing)
+    return not parked.interim or (listed and not in_hand(parked.fence))
+
+
+def may_become_checkpoint(parked: ParkedState, ended: History, saved_by: int, revision: int) -> bool:
+    """Whether a state may replace the checkpoint of this revision, which the ownership `saved_by` wrote, while there is no owner."""
+    latest = max([saved_by, *[one.fence for one in ended.missing]])
+    return (
+        latest == parked.fence
+        and ended.lacks(latest)
+        and not parked.interrupted
+        and parked.revision == revision
+    )

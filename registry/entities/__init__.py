@@ -1,1 +1,0 @@
-"""What runs as a singleton or as an entity."""

@@ -1,0 +1,1 @@
+"""What users subclass: `Singleton` and `Durable`, with their jobs, reminders and versions."""

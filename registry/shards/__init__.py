@@ -1,0 +1,1 @@
+"""Shards, which are placed, owned and moved, and the activations that run in them."""

@@ -1,0 +1,562 @@
+"""One run of one user object in a shard: its process, its hooks, and what it asks of its host. The shell of `lifecycle.py`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from inspect import isawaitable
+from typing import Any, NamedTuple, Protocol
+
+from quorate.consensus import Compare
+from quorate.core import (
+    CalleeExited,
+    Caller,
+    EncodeError,
+    Exit,
+    Factory,
+    Pid,
+    ProcessControl,
+    QuorateError,
+    Ref,
+    Request,
+    SubjectLogger,
+    start_held,
+)
+from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.reminders import Reminders
+from quorate.registry.objects.schedule import job_id
+from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
+from quorate.registry.objects.versions import marked, require_readable, version_of
+from quorate.registry.records.keys import JOBS, decode_name
+from quorate.registry.records.singleton_records import decode_jobs, encode_jobs
+from quorate.registry.states.owned import Owned, Pending
+
+from .lease import GuardedRecord, Lease, Write
+from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
+from .message import Message
+from .pacer import Countdown
+from .site import Site
+
+LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
+USERS_ERRORS = (Exception, Exit, asyncio.CancelledError)  # whatever a hook may raise
+
+
+class HandOverTooSlow(TimeoutError):
+    """It has not returned yet."""
+
+
+class Handed(NamedTuple):
+    """What `hand_over` has returned, and the result of encoding it.
+
+    If it was `interrupted`, it may have half of a message's changes. Then it must not replace a checkpoint.
+    """
+
+    state: object
+    outcome: bytes | EncodeError
+    interrupted: bool = False
+
+    def encoded(self) -> bytes:
+        """Raises `EncodeError`."""
+        if isinstance(self.outcome, EncodeError):
+            raise self.outcome
+        return self.outcome
+
+
+class Activation:
+    """A node may have hundreds of thousands, so each has few objects for the garbage collector.
+
+    `record` has its checkpoints. `error` says why it has failed to start, or what its `run` has raised.
+    """
+
+    __slots__ = (
+        "_acted",
+        "_jobs",
+        "_retiring",
+        "_returned",
+        "control",
+        "error",
+        "fence",
+        "key",
+        "record",
+        "server",
+        "shard",
+        "stage",
+    )
+
+    def __init__(self, shard: "Home", key: bytes, fence: int, record: GuardedRecord) -> None:
+        self.shard = shard
+        self.key = key
+        self.fence = fence
+        self.record = record
+        self.stage = Stage.STARTING
+        self.server: Singleton[Any] | None = None
+        self.control: ProcessControl | None = None
+        self.error: object = None
+        self._acted = False  # see `used`
+        self._jobs: GuardedRecord | None = None  # until when its periodic jobs have run
+        self._retiring: Pending[Exception | None] | None = None  # the deletion, while it is in progress
+        self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
+
+    @property
+    def pid(self) -> Pid | None:
+        return self.control.pid if self.control is not None else None
+
+    @property
+    def term(self) -> object:
+        return decode_name(self.key or self.shard.lease.name)
+
+    @property
+    def log(self) -> SubjectLogger:
+        return self.shard.log(self.key, self.fence, self.pid)
+
+    def __str__(self) -> str:
+        return self.shard.describe(self.key)
+
+    @property
+    def used(self) -> bool:
+        """Whether it has done anything since its start: in a message, a task or a child, or by a checkpoint."""
+        control = self.control
+        started = control is not None and control.dependents is not None and control.dependents.used
+        return self._acted or started or (control is not None and control.used)
+
+    @property
+    def rests(self) -> bool:
+        """Whether it runs, has nothing to do, and has started nothing that goes on."""
+        control = self.control
+        idle = control is not None and control.at_rest and not control.dependents
+        return idle and self.stage is Stage.RUNNING and self._retiring is None
+
+    def step(self, event: Event) -> bool:
+        """Pass an event to the state machine. Returns False if it comes too late."""
+        before = self.stage
+        self.stage = NEXT[before].get(event, before)
+        return self.stage is not before
+
+    # The start
+
+    def start(self) -> "asyncio.Future[Any] | None":
+        """Start the process, and have it take over. Returns a future if that is still in progress."""
+        shard, lease = self.shard, self.shard.lease
+        try:
+            state, self._acted = shard.states.first(self)
+            if state is not None:
+                require_readable(shard.kind, version_of(state))
+            server, control = Context().run(
+                start_held, lease.site.kernel, shard.kind, lease.valid, lease.lasts_s, shard.factory
+            )
+        except USERS_ERRORS as error:
+            self.error = error
+            lease.site.kernel.loop.call_soon(self._gone, error, context=Context())
+            return None
+        self.server, self.control = server, control
+        server.name, server.fence, server._quorate_keeper = self.term, self.fence, self
+        control.on_exit = self._exited
+        taking = self._begin(state, control) if shard.kind._quorate_starts_plainly else self.take_over(state)
+        waiting, self._returned = self._returned, ()
+        for message in waiting:
+            self.accept(message)
+        if taking is None:
+            self._began()
+        return taking
+
+    def _begin(self, state: object, control: ProcessControl) -> "asyncio.Future[Any] | None":
+        """A faster `take_over`, for a class whose start needs nothing else."""
+        try:
+            steps = control.run_now(lambda server: server.take_over(state))
+        except USERS_ERRORS as error:
+            self._failed(error)
+            return None
+        if steps is not None and isawaitable(steps):
+            return self._taking(gated(self._rest_of_start(steps), control))
+        self._forget_tasks_that_ended()
+        return None
+
+    async def _rest_of_start(self, steps: Awaitable[object]) -> None:
+        await steps
+        self._forget_tasks_that_ended()
+
+    def _forget_tasks_that_ended(self) -> None:
+        """They were part of `take_over`, so they are no use."""
+        assert self.control is not None and self.control.dependents is not None
+        self.control.dependents.used = bool(self.control.dependents)
+
+    def take_over(self, state: object) -> "asyncio.Future[Any]":
+        """Begin with a state, or go on with the one that it has handed over."""
+        assert self.server is not None and self.control is not None
+        return self._taking(begin(self.server, state, self.control))
+
+    def _taking(self, steps: Awaitable[object]) -> "asyncio.Future[Any]":
+        assert self.control is not None
+        taking = self.control.submit(lambda _: steps)
+        taking.add_done_callback(self._taken, context=Context())
+        return taking
+
+    def _taken(self, taking: "asyncio.Future[Any]") -> None:
+        error = None if taking.cancelled() else taking.exception()
+        if error is None:
+            self._began()
+        elif not isinstance(error, CalleeExited):  # otherwise its exit follows
+            self._failed(error)
+
+    def _began(self) -> None:
+        if self.step(Event.BEGAN):
+            self.shard.began(self)
+
+    def go_on(self) -> None:
+        """Its stop is called off, before it has handed over."""
+        if self.step(Event.GO_ON) and self.control is not None and self.control.dependents is not None:
+            self.control.dependents.allow()
+            self.shard.began(self)
+
+    def _failed(self, error: object) -> None:
+        if self.step(Event.FAIL):
+            self.error = error
+        self.end(error)
+
+    def renew(self, fence: int) -> None:
+        self.fence = fence
+        if self.server is not None:
+            self.server.fence = fence
+
+    # Messages and jobs
+
+    def accept(self, message: Message) -> None:
+        if self.control is None or self._returned:
+            self.returned(message)
+        else:
+            self.shard.site.kernel.request(self.control.pid, message.give(self))
+
+    def returned(self, message: Message) -> None:
+        """There is no process to handle this message."""
+        if isinstance(self._returned, tuple):
+            self._returned = []
+        self._returned.append(message)
+
+    def answered(self, message: Message) -> None:
+        self.shard.answered(message)
+
+    def take_unbegun(self) -> Iterable[Message]:
+        """Begin no further message, and remove those that wait."""
+        unbegun, self._returned = list(self._returned), ()
+        if self.control is not None:
+            self.control.hold()
+            unbegun += filter(None, map(_message_in, self.control.take_mailbox()))
+        return unbegun
+
+    def hold(self) -> None:
+        """Begin no further message."""
+        if self.control is not None:
+            self.control.hold()
+
+    def release(self, passes: Callable[[Message], bool] | None = None) -> None:
+        """Handle messages again: all, or of those that wait, only the ones for which `passes` is true."""
+        control = self.control
+        if self.stage not in MAY_HANDLE or control is None:
+            return
+        if passes is not None or self._returned:
+            mailbox = control.take_mailbox()
+            messages = [message for one in mailbox if (message := _message_in(one)) is not None]
+            waiting = sorted([*messages, *self._returned], key=lambda message: message.number)
+            self._returned = [one for one in waiting if passes is not None and not passes(one)]
+            own = [one for one in mailbox if _message_in(one) is None]
+            control.put_back([*own, *[one.give(self) for one in waiting if passes is None or passes(one)]])
+        control.release()
+
+    def hold_jobs(self) -> None:
+        if self.server is not None and self.server._quorate_work is not None:
+            self.server._quorate_work.hold()
+
+    def release_jobs(self) -> None:
+        if self.stage in MAY_HANDLE and self.server is not None and self.server._quorate_work is not None:
+            self.server._quorate_work.release()
+
+    def jobs(self) -> "Iterable[asyncio.Task[None]]":
+        """Those in progress."""
+        work = None if self.server is None else self.server._quorate_work
+        return () if work is None else work.running
+
+    def interrupt(self) -> None:
+        """Cancel all that it does, because its lease is lost."""
+        if self.control is not None and self.control.dependents is not None:
+            self.control.interrupt()
+            self.control.dependents.end()
+
+    # The stop
+
+    def hand_over_now(self) -> Handed | Awaitable[object] | None:
+        """Call `hand_over` without a task, if there is nothing to wait for. Unless that is all, pass the result to `hand_over`."""
+        control, server = self.control, self.server
+        assert control is not None and control.dependents is not None and server is not None
+        if not server._quorate_stops_plainly or control.dependents or self._retiring:
+            return None
+        if not control.cell.at_rest():
+            return None
+        control.dependents.end()
+        control.dependents.exempt()
+        if not server._quorate_hands_over:
+            return self._handed(self.last_save())
+        result = control.run_now(lambda server: server.hand_over())
+        if isawaitable(result):
+            return result
+        control.dependents.end()
+        return self._handed(marked(server, result))
+
+    async def hand_over(self, begun: Handed | Awaitable[object] | None) -> Handed:
+        """Stop what it has started, and call its `hand_over`. Raises what that raises, `HandOverTooSlow` and `CalleeExited`."""
+        control, lease, pacer = self.control, self.shard.lease, self.shard.site.pacer
+        assert control is not None and control.dependents is not None
+        dependents = control.dependents
+        if begun is None or isinstance(begun, Handed):
+            # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
+            await dependents.ended()
+        if isinstance(begun, Handed):
+            return begun
+
+        async def hand(server: Singleton[Any]) -> Handed:
+            if begun is not None:
+                state = marked(server, await begun)
+            else:
+                await self.not_retiring()
+                await dependents.ended()
+                dependents.exempt()
+                state = None if self.stage in DELETED else await server._quorate_hand_over()
+            await dependents.ended()
+            return self._handed(state)
+
+        countdown = Countdown(pacer, lease.patience_s())
+        handing = control.submit(lambda server: pacer.paced(hand(server), countdown))
+        while not handing.done() and countdown.left_s > 0:
+            await countdown.wait(handing, LOOK_S)
+            countdown.shorten(lease.patience_s())
+        if handing.cancel() or handing.cancelled():
+            raise HandOverTooSlow(f"hand_over took longer than {lease.patience_s():g} s")
+        handed: Handed = handing.result()
+        return handed
+
+    def _handed(self, state: object) -> Handed:
+        site = self.shard.site
+        if type(state) is LastSave:
+            return Handed(state, state.data or site.no_state)
+        try:
+            outcome: bytes | EncodeError = site.encode_state(
+                state, f"the result of hand_over of {self.term!r}"
+            )
+        except EncodeError as error:
+            outcome = error
+        return Handed(state, outcome, self.interrupted)
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether a message was cut off in the middle, which `hand_over` may show."""
+        server, control = self.server, self.control
+        return server is not None and server._quorate_hands_over and control is not None and control.cut_off
+
+    def end(self, reason: object) -> None:
+        """Stop the process."""
+        self.step(Event.END)
+        if self.control is not None:
+            self.control.hold()
+            self.shard.site.kernel.stop_process(self.control.pid, reason)
+
+    def _exited(self, reason: object) -> None:
+        """The process is dead. The activation is over when everything that it has started is, too."""
+        assert self.control is not None
+        if self._retiring is not None or self.control.dependents:
+            self.shard.site.task(self._last_down(reason))
+        else:
+            self._gone(reason)
+
+    async def _last_down(self, reason: object) -> None:
+        assert self.control is not None and self.control.dependents is not None
+        await self.control.dependents.ended()
+        await self.not_retiring()
+        self._gone(reason)
+
+    def _gone(self, reason: object) -> None:
+        if self.stage is Stage.REFUSING:
+            self.error = "it has retired in take_over"
+        elif self.error is None:
+            failure = None if self.server is None else self.server._quorate_failure
+            self.error = reason if self.stage is Stage.STARTING else failure
+        self.step(Event.EXIT)
+        self.server = None  # which refers to it, so only the garbage collector could free both
+        self.shard.gone(self)
+
+    # What the object asks of its host (`HostServices`)
+
+    def _require(self, fence: int) -> None:
+        """After `retire`, a write would bring the state back, or be deleted although it succeeded."""
+        if (
+            fence != self.fence
+            or self.stage not in MAY_SAVE
+            or self._retiring
+            or not self.shard.lease.valid()
+        ):
+            raise ClaimLost(self.term, fence)
+
+    async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
+        self._require(fence)
+        self._acted = True
+        try:
+            await self.shard.states.save(self, state, merged)
+        except ClaimLost:
+            raise ClaimLost(self.term, fence) from None
+
+    def last_save(self) -> LastSave:
+        return LastSave(self.shard.states.last(self))
+
+    def states(self, fence: int) -> Owned:
+        self._require(fence)
+        return self.shard.stored()
+
+    def reminders(self, fence: int) -> Reminders:
+        self._require(fence)
+        return self.shard.reminders()
+
+    def ref(self) -> Ref[Any]:
+        return self.shard.site.ref(self.shard.lease.name, self.key)
+
+    def dropped(self, parked: Parked[Any]) -> None:
+        text = f"%s dropped the state that was parked on {parked.node}; define reconcile() to merge it"
+        self.shard.site.report(text, self.key or self.shard.lease.name, self.fence)
+
+    def _job_record(self) -> GuardedRecord:
+        if self._jobs is None:
+            key = JOBS + (self.key or self.shard.lease.name)
+            self._jobs = GuardedRecord(key, self.shard.site.store.peek(key).value)
+        return self._jobs
+
+    def _jobs_done(self) -> dict[str, float]:
+        last = self._job_record().last
+        return {} if last is None else decode_jobs(self.shard.site.codec, last)
+
+    def job_done(self, job: str) -> float | None:
+        return self._jobs_done().get(job)
+
+    async def set_job_done(self, job: str, until: float) -> None:
+        """Tries until the store has it. Jobs that the class no longer has are forgotten."""
+        shard = self.shard
+        kept = {job_id(name, schedule) for name, schedule in shard.kind._quorate_jobs.items()}
+
+        def change() -> Write:
+            done = {one: time for one, time in self._jobs_done().items() if one in kept} | {job: until}
+            return Write(encode_jobs(shard.site.codec, done), guards=shard.exists(self))
+
+        if not await shard.lease.persist(partial(self._job_record().write, shard.lease, change)):
+            raise ClaimLost(self.term, self.fence)
+
+    async def retire(self, fence: int) -> None:
+        """The deletion runs in a task of the node. It goes on if the caller is cancelled, and no message begins meanwhile."""
+        control = self.control
+        if fence != self.fence or control is None or self.server is None or not self.shard.lease.valid():
+            raise ClaimLost(self.term, fence)
+        if self._retiring is None and self.stage not in DELETED:
+            self._retiring = Pending(self.shard.site.task(self._retire(was_suspended=control.suspended)))
+            control.suspend()  # `hold` belongs to a move, which may begin or end meanwhile
+        if self._retiring is not None:
+            await self._retiring.result()
+
+    async def _retire(self, *, was_suspended: bool) -> Exception | None:
+        assert self.control is not None
+        try:
+            await self.shard.erase(self)
+        except ClaimLost:
+            return ClaimLost(self.term, self.fence)
+        except QuorateError as error:
+            return error
+        finally:
+            self._retiring = None
+            if not was_suspended:
+                self.control.resume()
+            if self.stage in DELETED:
+                self.shard.site.task(self._end_retired(self.control))
+        return None
+
+    def deleted(self) -> None:
+        """There is no way back from `retire`: nothing more is saved, and no further message or job begins."""
+        self.step(Event.RETIRE)
+        self.hold_jobs()
+        self.hold()
+        if self.server is not None:
+            self.server._quorate_retired()
+
+    async def _end_retired(self, control: ProcessControl) -> None:
+        with suppress(CalleeExited):
+            await control.drained(self.shard.site.clock, self.shard.lease.patience_s())
+            self.shard.end_retired(self)
+
+    async def not_retiring(self) -> None:
+        if self._retiring is not None:
+            with suppress(QuorateError):
+                await self._retiring.result()
+
+
+class States(Protocol):
+    """Where the states of the activations come from, and where they go. `cargo` is what goes with the shard, after `collect`."""
+
+    cargo: Handed | None
+
+    async def take(self, state: object) -> None:
+        """Begin with the state of the shard."""
+
+    async def take_back(self) -> None:
+        """Go on with what was collected."""
+
+    def record(self, key: bytes) -> GuardedRecord: ...
+
+    def first(self, activation: Activation) -> tuple[object, bool]:
+        """The state with which it begins, and whether the store lacks that. Raises `DecodeError`."""
+        ...
+
+    def began(self, activation: Activation) -> None:
+        """It has taken that state over."""
+
+    def last(self, activation: Activation) -> bytes | None: ...
+
+    async def save(self, activation: Activation, state: object, merged: int | None) -> None: ...
+
+    def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
+        """Take what it has handed over. Returns what is left to do for that, if anything."""
+
+    def collected(self) -> Handed | None:
+        """All activations have handed over: return the cargo."""
+
+    def known(self) -> Handed | None:
+        """The cargo, if that is known without a further `hand_over`."""
+
+    def merge(self, parked: Parked[Any], caller: Caller) -> None:
+        """Take in the state that an earlier owner has left. `caller` is told when that is done."""
+
+    def blocks(self, key: bytes) -> bool:
+        """Whether a key has to wait for its state."""
+        ...
+
+    def tidy(self) -> None:
+        """Remove the records that were needed only while a state was missing."""
+
+
+class Home(Protocol):
+    """The shard, as its activations see it."""
+
+    lease: Lease
+    site: Site
+    kind: type[Singleton[Any]]
+    factory: Factory | None
+    states: States
+
+    def describe(self, key: bytes) -> str: ...
+    def log(self, key: bytes, fence: int, pid: Pid | None) -> SubjectLogger: ...
+    def began(self, one: Activation) -> None: ...
+    def answered(self, message: Message) -> None: ...
+    def gone(self, one: Activation) -> None: ...
+    def exists(self, one: Activation) -> Sequence[Compare]: ...
+    async def erase(self, one: Activation) -> None: ...
+    def end_retired(self, one: Activation) -> None: ...
+    def stored(self) -> Owned: ...
+    def reminders(self) -> Reminders: ...
+
+
+def _message_in(item: object) -> Message | None:
+    """None for what was sent to the pid of a process."""
+    return item.caller if type(item) is Request and type(item.caller) is Message else None

@@ -1,0 +1,334 @@
+"""The states of a shard with many objects. Each has its own record, which begins with the fence of the owner that wrote it.
+
+A state is saved before its process is stopped. Only if the store does not take it, it is `Left`, and goes with the shard as its cargo. A
+later owner saves it if the store still has exactly the record that it was based on, and the object was not used since. So while there may
+be such states, a deletion leaves an empty record. A state that cannot be saved like that goes to `merges.py`, or is dropped.
+"""
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from contextlib import suppress
+from itertools import islice
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+from quorate.consensus import KeyValue, OutcomeUnknown, StoreError
+from quorate.core import Caller, NoProcess, TooLarge, sleep, timeout
+from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.singleton import LastSave, Parked
+from quorate.registry.objects.versions import Versioned, unmarked
+from quorate.registry.records.keys import decode_name, entity_key, holds_singletons
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+
+from .activation import Activation, Handed
+from .lease import GuardedRecord, Write
+from .merges import FENCE_BYTES, Merges, fence_in
+from .shard import SAVED, Holder, Shard
+
+SAVED_AT_ONCE = 50
+SAVE_PATIENCES = 0.25  # for the store to take the state of an object that stops
+SOON_S = 0.02  # how often to look whether something has ended
+INTERRUPTED = (
+    "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
+)
+
+
+class Left(NamedTuple):
+    """A state that the ownership `fence` could not save, based on the record of `revision`. It travels as a list.
+
+    The fields after `is_saved` are only for classes that define `reconcile`. `run` is the fence of the activation on `node`, and `base`
+    and `doubt` are its last confirmed checkpoint and a later one. An `interrupted` state has its own field, so that no earlier version saves it.
+    """
+
+    state: bytes | None
+    revision: int
+    fence: int
+    is_saved: bool = False  # the store has an equal one
+    run: int = 0
+    node: str = ""
+    base: bytes | None = None
+    doubt: bytes | None = None
+    interrupted: bytes | None = None
+
+
+def state_in(item: KeyValue | None) -> bytes | None:
+    return None if item is None else item.value[FENCE_BYTES:] or None
+
+
+class StatesByKey:
+    """See `States`."""
+
+    def __init__(self, shard: Shard, holder: Holder) -> None:
+        self.cargo: Handed | None = None
+        self._shard = shard
+        self._lease = shard.lease
+        self._holder = holder
+        self._left: dict[bytes, Left] = {}
+        self._records: WeakValueDictionary[bytes, GuardedRecord] = WeakValueDictionary()  # those in use
+        self._doubted: dict[bytes, GuardedRecord] = {}  # those of which a write may still be carried out late
+        self._adopting: set[bytes] = set()
+        self._merges = Merges(shard, holder) if shard.kind._quorate_reconciles else None
+
+    # Records
+
+    def record(self, key: bytes) -> GuardedRecord:
+        path = entity_key(self._lease.name, key)
+        last, record = self._lease.site.store.peek(path).value, self._records.get(key)
+        if record is None:
+            record = self._records[key] = GuardedRecord(path, last)
+        else:
+            record.seen(last)
+        return record
+
+    def first(self, activation: Activation) -> tuple[object, bool]:
+        left = self._left.get(activation.key)
+        unsaved = left is not None and left.interrupted is None
+        data = left.state if left is not None and unsaved else state_in(activation.record.last)
+        return None if data is None else self._shard.site.decode_state(data), unsaved
+
+    def began(self, activation: Activation) -> None:
+        if self._left and (left := self._left.get(activation.key)) is not None and left.interrupted is None:
+            del self._left[activation.key]
+
+    def last(self, activation: Activation) -> bytes | None:
+        return state_in(activation.record.last)
+
+    async def save(self, activation: Activation, state: object, merged: int | None) -> None:
+        data = None if state is None else self._shard.site.encode_state(state, "checkpoint")
+        await self._write(activation.key, activation.record, data, run=merged or 0)
+
+    async def delete(self, key: bytes) -> None:
+        self._left.pop(key, None)
+        await self._write(key, self.record(key), None, retires=True)
+
+    async def _write(
+        self,
+        key: bytes,
+        record: GuardedRecord,
+        state: bytes | None,
+        *,
+        run: int = 0,
+        based_on: int | None = None,
+        retires: bool = False,
+    ) -> bool:
+        """Save a state, or delete it (None). It contains that of the activation `run`. Raises as `Lease.txn` does.
+
+        With `based_on`, nothing is written unless the record has that revision.
+        """
+        _require_small(key, state)
+
+        def change() -> Write | None:
+            if based_on not in (None, record.revision):
+                return None
+            also = (
+                ()
+                if self._merges is None
+                else self._merges.with_write(key, record.last, run, retires=retires)
+            )
+            if state is None and key not in self._doubted and not self._holder.may_lack():
+                return Write(None, also)
+            # A late write, or a state that was left, is refused only while there is a record.
+            return Write(self._lease.fence.to_bytes(FENCE_BYTES, "big") + (state or b""), also)
+
+        try:
+            return await record.write(self._lease, change)
+        except (OutcomeUnknown, asyncio.CancelledError, GeneratorExit):
+            self._doubted[key] = record
+            raise
+
+    def tidy(self) -> None:
+        if not self._holder.may_lack() and not self._shard.over:
+            head = entity_key(self._lease.name, b"")
+            items = self._lease.site.store.peek_range(head).value
+            if needless := [one for one in items if len(one.value) == FENCE_BYTES]:
+                self._lease.site.task(self._clear(needless, len(head)))
+
+    async def _clear(self, items: list[KeyValue], head: int) -> None:
+        for start in range(0, len(items), SAVED_AT_ONCE):
+            some = {one.key[head:]: one.mod_revision for one in items[start : start + SAVED_AT_ONCE]}
+            writes = [self._write(key, self.record(key), None, based_on=some[key]) for key in some]
+            if any(
+                isinstance(one, Exception) for one in await asyncio.gather(*writes, return_exceptions=True)
+            ):
+                return  # a later owner tries again
+
+    # An object stops
+
+    def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
+        """Raises `EncodeError` and `TooLarge`. The coroutine returns why the store has not taken the state, or None."""
+        record, key = activation.record, activation.key
+        if type(handed.state) is LastSave:
+            return None
+        if handed.interrupted:
+            changed = handed.outcome != state_in(record.last)
+            return self._leave_interrupted(activation, handed) if changed else None
+        data = None if handed.state is None else handed.encoded()
+        _require_small(key, data)
+        is_saved = record.doubt is None and data == state_in(record.last)
+        if not self._holder.may_lack():
+            if is_saved:
+                return None
+        elif not activation.used:
+            return None  # its state must not replace one that an earlier owner may have left
+        elif is_saved and record.last is not None and fence_in(record.last) == self._lease.fence:
+            return None  # otherwise the store has to show that it was used
+        self._left[key] = self._leave(activation, data)
+        return self._save_left(activation, data) if self._lease.valid() else None
+
+    def _leave(self, activation: Activation, data: bytes | None) -> Left:
+        record = activation.record
+        left = Left(
+            data, record.revision, self._lease.fence, not record.doubt and data == state_in(record.last)
+        )
+        if self._merges is None:
+            return left
+        doubt = None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
+        node = self._lease.site.node.name
+        return left._replace(run=activation.fence, node=node, base=state_in(record.last), doubt=doubt)
+
+    def _leave_interrupted(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, None] | None:
+        key = activation.key
+        if self._merges is None or not isinstance(handed.outcome, bytes):
+            activation.log.warning(f"{INTERRUPTED}; define reconcile() to merge them", activation)
+            return None
+        left = self._leave(activation, state_in(activation.record.last))
+        left = self._left[key] = left._replace(is_saved=True, interrupted=handed.outcome)
+
+        async def pass_on() -> None:
+            with suppress(ClaimLost, StoreError, TimeoutError):
+                async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
+                    await self._adopt_one(key, left, logging.INFO)
+                self._left.pop(key, None)
+
+        return pass_on() if self._lease.valid() else None
+
+    async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
+        try:
+            async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
+                await self._write(activation.key, activation.record, data)
+        except (ClaimLost, StoreError, TimeoutError) as error:
+            if activation.key in self._left:  # with what is in doubt now
+                self._left[activation.key] = self._leave(activation, data)
+            return error
+        self._left.pop(activation.key, None)
+        return None
+
+    def collected(self) -> Handed | None:
+        """The version of a singleton's class moves with the shard, so that a node with an older class can refuse the move."""
+        version = self._shard.kind.state_version if holds_singletons(self._lease.name) else 0
+        left = {key: list(one if one.run else one[:4]) for key, one in self._left.items()}
+        state = Versioned(left, version) if version else left
+        self.cargo = Handed(state, self._shard.site.encode_state(state, "states"))
+        return self.cargo
+
+    def known(self) -> Handed | None:
+        return self.cargo
+
+    # States that were left
+
+    async def take(self, state: object) -> None:
+        left, self._left = _entries(state), {}
+
+        async def save() -> None:
+            if not self._shard.over:
+                await self._adopt(left, logging.INFO)  # a later owner may have saved them before
+                await self._holder.checkpoint(
+                    self._shard.site.encode_state({}, "states")
+                )  # or it is saved again
+
+        if not left or await self._lease.persist(save):
+            self.cargo = None
+            self.tidy()
+            if self._merges is not None:
+                self._merges.deliver()
+        else:
+            self._shard.end(ClaimLost(decode_name(self._lease.name), self._lease.fence))
+
+    async def take_back(self) -> None:
+        assert self.cargo is not None
+        await self.take(self.cargo.state)
+
+    def merge(self, parked: Parked[Any], caller: Caller) -> None:
+        self._shard.site.task(self._merge(parked, caller))
+
+    async def _merge(self, parked: Parked[Any], caller: Caller) -> None:
+        async with self._shard.turn:
+            try:
+                if not self._shard.is_open:
+                    raise NoProcess("the shard is moving, so the state was not taken in")
+                await self._adopt(_entries(parked.state), logging.WARNING)
+            except (NoProcess, StoreError, ClaimLost) as error:
+                caller.fail(error)  # it is offered again
+            else:
+                caller.reply(None)
+
+    def blocks(self, key: bytes) -> bool:
+        return key in self._adopting
+
+    async def _adopt(self, left: dict[bytes, Left], level: int) -> None:
+        """Save these states, some concurrently. Objects that run, but are unused, begin again with them."""
+        shard, clock, remaining = self._shard, self._lease.site.clock, iter(left.items())
+        while some := dict(islice(remaining, SAVED_AT_ONCE)):
+            unused = [one for key in some if (one := shard.active.get(key)) and one.rests and not one.used]
+            self._adopting = {key for key in some if key not in shard.active} | {one.key for one in unused}
+            try:
+                for one in unused:
+                    one.end(SAVED)
+                while not self._adopting.isdisjoint(shard.active):
+                    await sleep(clock, SOON_S)
+                saving = [self._adopt_one(key, one, level) for key, one in some.items()]
+                done = await asyncio.gather(*saving, return_exceptions=True)
+            finally:
+                adopted, self._adopting = self._adopting, set()
+                shard.site.starts.add(shard.settle, [key for key in some if key in adopted])
+            if errors := [error for error in done if error is not None]:
+                raise errors[0]
+
+    async def _adopt_one(self, key: bytes, left: Left, level: int) -> None:
+        shard, record, merges = self._shard, self.record(key), self._merges if left.run else None
+        if left.state is None and not shard.kind._quorate_hands_over:
+            return  # left by a version that took the lack of `hand_over` for a deletion
+        if merges is not None and (merges.has(key, left.run) or merges.has_retired(key, left.fence)):
+            return
+        if merges is None and record.doubt is None and left.state == state_in(record.last):
+            return
+        try:
+            may_replace = key in self._adopting and left.interrupted is None
+            if may_replace and await self._write(
+                key, record, left.state, run=left.run, based_on=left.revision
+            ):
+                return
+            if merges is not None:
+                landed = (
+                    left.doubt is not None
+                    and merges.last_revision(key, record.last, left.fence) > left.revision
+                )
+                state, base = left.interrupted or left.state, left.doubt or None if landed else left.base
+                if state != base:
+                    await merges.add(
+                        key, Parked(state, left.run, left.node, base, left.interrupted is not None)
+                    )
+                return
+        except TooLarge as error:
+            shard.log(key).error(
+                "%s was left with a state that cannot be saved: %s", shard.describe(key), error
+            )
+            return
+        if not left.is_saved:  # otherwise the later owner began with that state
+            text = "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
+            shard.log(key).log(level, text, shard.describe(key))
+
+
+def _entries(cargo: Any) -> dict[bytes, Left]:
+    return {key: Left(*fields[: len(Left._fields)]) for key, fields in (unmarked(cargo) or {}).items()}  # type: ignore[attr-defined]
+
+
+def _require_small(key: bytes, state: bytes | None) -> None:
+    size = len(state or b"")
+    if size > CHECKPOINT_BYTES:
+        raise TooLarge(
+            f"the state of {decode_name(key)!r} has {size} bytes, over the limit of {CHECKPOINT_BYTES}; nothing was stored",
+            size_bytes=size,
+            limit_bytes=CHECKPOINT_BYTES,
+        )

@@ -1,0 +1,169 @@
+"""One ownership of a shard, as the right to act and to write, and the records that are written with it.
+
+Only the owner writes the records of a shard, so while this node is the owner, its own copy of them is exact.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from quorate.consensus import (
+    Compare,
+    Delete,
+    Get,
+    KeyValue,
+    Op,
+    OutcomeUnknown,
+    Put,
+    SessionLost,
+    StoreError,
+    TxnResult,
+    unchanged,
+)
+from quorate.core import QuorateError, sleep
+from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
+from quorate.registry.records.keys import OWNERS, decode_name
+
+from .site import Site
+
+RETRY_S = 0.2
+
+
+class Lease:
+    """The ownership `fence` of the shard `name`. `valid()` says whether its session is certainly alive."""
+
+    __slots__ = ("fence", "hurried", "name", "session", "site", "valid")
+
+    def __init__(self, site: Site, name: bytes, fence: int, session: int) -> None:
+        self.site = site
+        self.name = name
+        self.fence = fence
+        self.session = session
+        self.valid = site.gate(session)
+        self.hurried = False
+
+    def renew(self, fence: int) -> None:
+        self.fence = fence
+
+    def hurry(self) -> None:
+        """The node stops, or the ownership has ended."""
+        self.hurried = True
+
+    def patience_s(self) -> float:
+        """How long a message in progress, or `hand_over`, may take."""
+        config = self.site.config
+        return config.park_s if self.hurried or not self.valid() else config.drain_s
+
+    def lasts_s(self) -> float:
+        """For how many more seconds no other node can be the owner."""
+        return self.site.store.session.lasts_s(self.session)
+
+    async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op] = ()) -> TxnResult:
+        """Run a transaction as the owner. Raises `ClaimLost` (nothing happened), `StoreError` and `TooLarge`."""
+        owner, fence = OWNERS + self.name, self.fence
+        try:
+            result = await self.site.groups.txn(
+                self.session, [unchanged(owner, fence), *guards], then, [*else_, Get(owner)]
+            )
+        except SessionLost:
+            result = None
+        if result is None or not (result.succeeded or revision_of(result.results[-1]) == fence):
+            raise ClaimLost(decode_name(self.name), fence)
+        return result
+
+    async def persist(self, write: Callable[[], Awaitable[object]]) -> bool:
+        """Repeat a write until the store has it. Returns False if the ownership has ended before."""
+        while self.valid():
+            fence = self.fence
+            try:
+                await write()
+            except ClaimLost:
+                if fence == self.fence:
+                    break
+            except StoreError as error:
+                term = decode_name(self.name)
+                log_about(self.site.node, term, fence).info(
+                    "cannot write a record of the singleton %r yet, will retry: %s", term, error
+                )
+                await sleep(self.site.clock, RETRY_S)
+            else:
+                return True
+        return False
+
+
+class Write(NamedTuple):
+    """The next value of a record (None: delete it), what else its transaction does, and on which further conditions."""
+
+    value: bytes | None
+    also: Sequence[Op] = ()
+    guards: Sequence[Compare] = ()
+
+
+class GuardedRecord:
+    """A record of which each write is guarded by the one before, so that a late write never replaces a newer value.
+
+    `last` is what the store has confirmed. `doubt` is a later write that it may or may not have taken. That one is repeated before
+    the next, so there is never more than one.
+    """
+
+    __slots__ = ("__weakref__", "_lock", "doubt", "key", "last")
+
+    def __init__(self, key: bytes, last: KeyValue | None) -> None:
+        self.key = key
+        self.last = last
+        self.doubt: Write | None = None
+        self._lock: asyncio.Lock | None = None
+
+    @property
+    def revision(self) -> int:
+        return revision_of(self.last)
+
+    def seen(self, item: KeyValue | None) -> None:
+        """This node's copy of the store has this value. If that is a later one, the write in doubt was carried out."""
+        if revision_of(item) != self.revision and not self.lock().locked():
+            self.last, self.doubt = item, None
+
+    def lock(self) -> asyncio.Lock:
+        """Held by whoever writes the record, or relies on it in a transaction."""
+        if self._lock is None:
+            self._lock = asyncio.Lock()
+        return self._lock
+
+    async def write(self, lease: Lease, change: Callable[[], Write | None]) -> bool:
+        """Make the write that `change()` returns, if any. Raises as `Lease.txn` does.
+
+        `change` is called after earlier writers have finished, and again if the store turns out to have another value.
+        """
+        async with self.lock():
+            await self.settle(lease)
+            while (write := change()) is not None:
+                if await self._attempt(lease, write):
+                    return True
+            return False
+
+    async def settle(self, lease: Lease) -> None:
+        """Make sure that no write is in doubt. Hold the lock."""
+        if self.doubt is not None:
+            await self._attempt(lease, self.doubt)
+
+    async def _attempt(self, lease: Lease, write: Write) -> bool:
+        key, revision, before = self.key, self.revision, self.doubt
+        op = Delete(key) if write.value is None else Put(key, write.value)
+        self.doubt = write
+        try:
+            result = await lease.txn([unchanged(key, revision), *write.guards], [op, *write.also], [Get(key)])
+        except OutcomeUnknown:
+            raise
+        except QuorateError:  # nothing was stored
+            self.doubt = before
+            raise
+        self.doubt, self.last = None, None if result.succeeded and write.value is None else result.results[0]
+        if not result.succeeded and self.revision == revision:  # so one of its own guards has failed
+            raise ClaimLost(decode_name(lease.name), lease.fence)
+        return result.succeeded
+
+
+def revision_of(item: KeyValue | None) -> int:
+    """The revision that `unchanged` needs for a key as it was read."""
+    return item.mod_revision if item is not None else 0

@@ -1,0 +1,72 @@
+"""The life of an activation, which is one run of one user object: a pure state machine.
+
+    STARTING ── began ──> RUNNING ── stop ──> DRAINING ── handed ──> HANDED
+                             ^                   │ go on               │ began: it has taken its state back
+                             └───────────────────┴─────────────────────┘
+
+Each of these can be left for good, and then only the exit of the process follows:
+
+    end     the library stops it         ENDING   ──> STOPPED
+    retire  it has deleted its state     RETIRED  ──> STOPPED, or REFUSING ──> FAILED if it never began
+    fail    `take_over` has raised       FAILING  ──> FAILED
+    exit    nobody has asked for it      CRASHED, or FAILED if it never began
+
+Whether its messages are held is no stage, because a shard may hold and release them many times before it stops anything.
+"""
+
+from enum import IntEnum, auto
+
+
+class Stage(IntEnum):
+    STARTING = auto()
+    RUNNING = auto()
+    DRAINING = auto()
+    HANDED = auto()
+    ENDING = auto()
+    FAILING = auto()
+    RETIRED = auto()
+    REFUSING = auto()
+    STOPPED = auto()
+    CRASHED = auto()
+    FAILED = auto()
+
+
+class Event(IntEnum):
+    BEGAN = auto()
+    STOP = auto()
+    GO_ON = auto()
+    HANDED = auto()
+    END = auto()
+    FAIL = auto()
+    RETIRE = auto()
+    EXIT = auto()
+
+
+_S, _E = Stage, Event
+_LIVE = {_E.END: _S.ENDING, _E.RETIRE: _S.RETIRED, _E.EXIT: _S.CRASHED}
+
+NEXT: dict[Stage, dict[Event, Stage]] = {
+    _S.STARTING: {
+        **_LIVE,
+        _E.BEGAN: _S.RUNNING,
+        _E.FAIL: _S.FAILING,
+        _E.RETIRE: _S.REFUSING,
+        _E.EXIT: _S.FAILED,
+    },
+    _S.RUNNING: {**_LIVE, _E.STOP: _S.DRAINING},
+    _S.DRAINING: {**_LIVE, _E.GO_ON: _S.RUNNING, _E.HANDED: _S.HANDED},
+    _S.HANDED: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING},
+    _S.ENDING: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},
+    _S.FAILING: {_E.RETIRE: _S.REFUSING, _E.EXIT: _S.FAILED},
+    _S.RETIRED: {_E.EXIT: _S.STOPPED},
+    _S.REFUSING: {_E.EXIT: _S.FAILED},
+    _S.STOPPED: {},
+    _S.CRASHED: {},
+    _S.FAILED: {},
+}
+"""An event that is not listed for a stage has come too late, and changes nothing."""
+
+MAY_HANDLE = frozenset({_S.RUNNING, _S.DRAINING})  # messages and jobs may begin
+MAY_SAVE = frozenset({_S.STARTING, _S.RUNNING, _S.DRAINING, _S.HANDED, _S.ENDING, _S.FAILING})
+DELETED = frozenset({_S.RETIRED, _S.REFUSING})
+OVER = frozenset({_S.STOPPED, _S.CRASHED, _S.FAILED})

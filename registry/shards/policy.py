@@ -1,0 +1,40 @@
+"""All that differs between the three kinds of object. `tests/contract/test_policy.py` tries each row.
+
+|                              | singleton                   | partitioned singleton       | entity                      |
+|------------------------------|-----------------------------|-----------------------------|-----------------------------|
+| `keys`: which ones run       | the one                     | those listed in the store   | those with a message        |
+|   after a crash              | the shard ends with it      | it starts again in place    | the next message starts it  |
+|   after a failed start       | other nodes try             | again, after 0.1 to 30 s    | its callers fail            |
+|   `retire`                   | deletes its spec            | marks its spec              | deletes its state           |
+| `states`: a checkpoint       | that of the shard           | a record for each key       | the same                    |
+|   the cargo                  | its state                   | what the store did not take | the same                    |
+| `alone`: a call outlasts     | the move is called off,     | the call is cancelled       | the same                    |
+|   the deadline of a move     | unless the node stops       |                             |                             |
+|   once it has handed over    | it stays until the commit   | it is saved and stopped     | the same                    |
+"""
+
+from quorate.registry.records.keys import holds_singletons, is_partition
+
+from .by_key import StatesByKey
+from .on_demand import OnDemand
+from .residents import Residents
+from .rest import Patience
+from .shard import Policy
+from .solo import OneKey, WholeState
+
+_OF_MANY = Patience(2, 4, 1.25)  # they need longer to be at rest together
+
+SOLO = Policy(
+    "singleton", OneKey, WholeState, alone=True, patience=Patience(0.1, 0.9, 1), retired_reason="removed"
+)
+RESIDENT = Policy(
+    "singleton", Residents, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired"
+)
+ON_DEMAND = Policy("entity", OnDemand, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired")
+
+
+def policy_of(name: bytes) -> Policy:
+    """The policy of the shard with this encoded name."""
+    if not is_partition(name):
+        return SOLO
+    return RESIDENT if holds_singletons(name) else ON_DEMAND

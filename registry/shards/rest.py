@@ -1,0 +1,199 @@
+"""Brings activations to rest before they stop: first their jobs end, then the messages in progress. What is left is cancelled."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import NamedTuple, Protocol
+
+from quorate.core import CalleeExited, sleep, timeout
+
+from .activation import Activation
+from .lease import Lease
+
+LOOK_S = 0.1
+SHORT_JOB_S = 1.0
+WAIT_S = 0.9  # for a message in progress, before jobs get another turn
+
+
+class Doors(Protocol):
+    """Lets the messages and the jobs of some activations begin, or not."""
+
+    def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
+        """None: as before."""
+        ...
+
+    def members(self) -> Collection[Activation]: ...
+
+    @property
+    def exceptions(self) -> int:
+        """How often a message was let in although messages are held."""
+        ...
+
+
+class Patience(NamedTuple):
+    """Calls of reentrant methods may never finish, for example those that wait for news. While only those are in progress, messages are
+    held for `held_s` and let in for `open_s` seconds, by turns. The last message that has begun gets `last` times the lease's patience.
+    """
+
+    held_s: float
+    open_s: float
+    last: float
+
+
+class Rest:
+    """One attempt, which ends early when it is no longer `wanted()`."""
+
+    def __init__(self, lease: Lease, doors: Doors, patience: Patience, wanted: Callable[[], bool]) -> None:
+        self._lease = lease
+        self._clock = lease.site.clock
+        self._doors = doors
+        self._patience = patience
+        self._wanted = wanted
+        self._held_at: float | None = None  # since when no further message can begin
+
+    async def wait(self, *, stops: bool) -> bool:
+        """Hold messages and jobs once none is in progress. Returns False if that takes longer than the lease's patience.
+
+        Jobs go on in between, unless the activations will stop in any case.
+        """
+        doors, began, (held_s, open_s, _) = self._doors, self._clock.monotonic(), self._patience
+        if stops:
+            doors.admit(jobs=False)
+        while self._wanted() and await self._jobs_done(began):
+            self._hold()
+            if await self._drained(held_s if self.reentrant_calls() else WAIT_S):
+                return True
+            if self._is_late(began):
+                break
+            if not stops:
+                doors.admit(jobs=True)
+            if self.reentrant_calls() and self._wanted() and self._only_reentrant():
+                self._release()
+                await sleep(self._clock, open_s)
+            elif any(one.server is not None and one.server._quorate_jobs for one in doors.members()):
+                await self._drained(WAIT_S)
+        return False
+
+    async def beside_reentrant(self, limit_s: float | None = None) -> bool:
+        """Like `wait`, but reentrant calls may still be in progress afterwards."""
+        return await self._jobs_done(self._clock.monotonic(), limit_s) and await self._messages_done(limit_s)
+
+    async def unfinished(self) -> str:
+        """Begin no further job or message, and wait for the messages in progress. Returns what is left after that, in words.
+
+        A message gets the lease's patience, however long jobs have taken before.
+        """
+        self._doors.admit(jobs=False)
+        calls = not await self._messages_done(None) or self.reentrant_calls()
+        return " and ".join([what for what, left in (("jobs", self._jobs()), ("calls", calls)) if left])
+
+    async def break_off(self) -> bool:
+        """Cancel the calls in progress. Returns False if they do not end in time."""
+        controls = [one.control for one in self._doors.members() if one.control is not None]
+        busy = [control for control in controls if not control.cell.at_rest()]
+        for control in busy:
+            control.hold()
+            control.set_gate(lambda: False)
+            control.interrupt()
+        try:
+            return await self._drained(self._lease.site.config.park_s)
+        finally:
+            for control in busy:
+                control.set_gate(self._lease.valid)
+
+    def reentrant_calls(self) -> bool:
+        return any(one.control is not None and one.control.reentrant_calls for one in self._doors.members())
+
+    def _only_reentrant(self) -> bool:
+        controls = [one.control for one in self._doors.members() if one.control is not None]
+        return all(control.reentrant_calls or control.cell.at_rest() for control in controls)
+
+    def _hold(self) -> float:
+        self._doors.admit(messages=False)
+        if self._held_at is None:
+            self._held_at = self._clock.monotonic()
+        return self._held_at
+
+    def _release(self) -> None:
+        self._held_at = None
+        self._doors.admit(messages=True)
+
+    def _is_late(self, began: float, limit_s: float | None = None) -> bool:
+        return self._clock.monotonic() >= began + (limit_s or self._lease.patience_s())
+
+    def _jobs(self) -> "list[asyncio.Task[None]]":
+        return [job for one in self._doors.members() for job in one.jobs()]
+
+    async def _jobs_done(self, began: float, limit_s: float | None = None) -> bool:
+        """Wait for the jobs that run now. Then begin no others, and wait for those that have begun since."""
+        for last in (False, True):
+            if last:
+                self._doors.admit(jobs=False)
+            if jobs := self._jobs():
+                self._release()  # a job may call its own object
+            if not last:
+                self._hold_after(began)
+            while not all(job.done() for job in jobs):
+                if self._is_late(began, limit_s) or not self._wanted():
+                    return False
+                with suppress(TimeoutError):
+                    async with timeout(self._clock, LOOK_S):
+                        await asyncio.wait(jobs)
+        return True
+
+    def _hold_after(self, began: float) -> None:
+        """Hold an activation's jobs the moment that its slow ones have ended, or the next run of those would begin."""
+
+        def ended(one: Activation, own: "list[asyncio.Task[None]]", _: object) -> None:
+            slow = self._is_late(began, SHORT_JOB_S) and not self._is_late(began)
+            if slow and self._wanted() and all(job.done() for job in own):
+                one.hold_jobs()
+
+        for one in self._doors.members():
+            for job in (own := list(one.jobs())):
+                job.add_done_callback(partial(ended, one, own), context=Context())
+
+    async def _messages_done(self, limit_s: float | None) -> bool:
+        """Begin no further message, and wait for those in progress. Their time counts from when no further one could begin."""
+        held_at = self._hold()
+        while not await self._drained(LOOK_S, concurrent=True):
+            if (
+                self._is_late(held_at, limit_s or self._patience.last * self._lease.patience_s())
+                or not self._wanted()
+            ):
+                return False
+        return True
+
+    async def _drained(self, limit_s: float, *, concurrent: bool = False) -> bool:
+        """Wait until no message is in progress. With `concurrent`, reentrant calls may be."""
+        until, exceptions = self._clock.monotonic() + limit_s, -1
+        while exceptions != self._doors.exceptions:
+            exceptions = self._doors.exceptions
+            for control in [one.control for one in self._doors.members()]:
+                if control is not None and not control.cell.at_rest():
+                    left_s = max(0.0, until - self._clock.monotonic())
+                    with suppress(CalleeExited):
+                        if not await control.drained(self._clock, left_s, concurrent=concurrent):
+                            return False
+        return True
+
+
+class Alone:
+    """The doors of one activation, which stops while its shard goes on."""
+
+    exceptions = 0
+
+    def __init__(self, activation: Activation) -> None:
+        self._activation = activation
+
+    def members(self) -> Collection[Activation]:
+        return (self._activation,)
+
+    def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
+        one = self._activation
+        if messages is not None:
+            (one.release if messages else one.hold)()
+        if jobs is not None:
+            (one.release_jobs if jobs else one.hold_jobs)()

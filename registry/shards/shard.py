@@ -1,0 +1,584 @@
+"""A shard: what is placed, owned, fenced and moved. It holds activations by key, and gives them their messages.
+
+A plain singleton is a shard with the one key `b""`. What differs between the kinds is in its `Policy`; `policy.py` has the table.
+Its owner knows fences and bytes, but no user class, and drives it in this order:
+
+    start ─> open ─> quiesce ─> collect ─> terminate ─> take_unbegun ─> end
+               ^        │          │
+               └────────┴─ resume ─┘          after the loss of the lease: interrupt ─> collect ─> end
+
+A message is in the mailbox of its activation, or else it waits here, in order, until there is one.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
+
+from quorate.consensus import Compare
+from quorate.core import (
+    CalleeExited,
+    Caller,
+    MailboxFull,
+    Pid,
+    ProcessControl,
+    Request,
+    SubjectLogger,
+    start_proxy,
+)
+from quorate.registry.logs import log_about
+from quorate.registry.objects.reminders import Due, Reminders
+from quorate.registry.objects.singleton import Singleton
+from quorate.registry.records.keys import decode_name
+from quorate.registry.routing.messages import REMINDER
+from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
+from quorate.registry.states.owned import Owned
+
+from .activation import LOOK_S, Activation, Handed, States
+from .lease import GuardedRecord, Lease
+from .lifecycle import DELETED, Event, Stage
+from .message import LIBRARY, Message, Origin
+from .pacer import Countdown
+from .rest import Alone, Patience, Rest
+
+SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
+STOP_PATIENCES = 1.7  # for all activations to hand over and to save
+
+
+class Holder(Protocol):
+    """Keeps the checkpoint of a shard, and knows what earlier owners may have left."""
+
+    @property
+    def record(self) -> GuardedRecord: ...
+
+    async def checkpoint(self, data: bytes, merged: int | None = None) -> None: ...
+
+    def last_save(self) -> bytes | None: ...
+
+    def may_lack(self) -> bool:
+        """Whether an earlier owner may have left a state that no later one has received."""
+        ...
+
+
+class Keys:
+    """Decides which keys of a shard run."""
+
+    def __init__(self, shard: "Shard") -> None:
+        self.shard = shard
+
+    async def begin(self) -> None:
+        """The shard has its state."""
+
+    def opened(self) -> None:
+        """The shard handles messages from now on."""
+
+    def settle(self, key: bytes) -> None:
+        """Messages wait for this key, or its record has changed."""
+
+    def called(self, key: bytes, running: Activation | None) -> Activation | None:
+        """A message for this key has arrived. Returns its activation, which may be a new one."""
+        return running
+
+    def began(self, activation: Activation) -> None:
+        """It has taken over."""
+
+    def gone(self, activation: Activation) -> None:
+        """Nothing is left of it. Its unhandled messages wait."""
+
+    def exists(self, activation: Activation) -> Sequence[Compare]:
+        """What a write has to check, besides the ownership."""
+        return ()
+
+    async def erase(self, activation: Activation) -> None:
+        """Carry out `retire`, and call `activation.deleted` as soon as there is no way back."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """The shard ends."""
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """A row of the table in `policy.py`."""
+
+    noun: str
+    keys: Callable[["Shard"], Keys]
+    states: Callable[["Shard", Holder], States]
+    alone: bool
+    patience: Patience
+    retired_reason: str
+
+
+class Shard:
+    """`on_end` is called when nothing is left of it. `used` says whether anything has happened in it since its start."""
+
+    def __init__(
+        self,
+        lease: Lease,
+        kind: type[Singleton[Any]],
+        policy: Policy,
+        holder: Holder,
+        on_end: Callable[[], object],
+    ) -> None:
+        self.lease = lease
+        self.site = lease.site
+        self.kind = kind
+        self.factory = lease.site.node.exports.factory_of(kind)
+        self.policy = policy
+        self.active: dict[bytes, Activation] = {}
+        self.waiting: dict[bytes, list[Message]] = {}  # for keys that do not run
+        self._waiting_bytes: dict[bytes, int] = {}
+        self.begun = self.is_open = self.over = self.used = False
+        self.failure: object = None  # why it has not taken its state over
+        self.crash: object = None  # what `run` has raised, if that has ended the shard
+        self.turn = asyncio.Lock()  # separates handing the state over from taking one in
+        self.exceptions = 0  # see `Doors`
+        self._on_end: Callable[[], object] | None = on_end
+        self._numbers = 0
+        self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
+        self._quiescing = self._jobs_held = False
+        self._change: asyncio.Future[None] | None = None
+        self._stored: Owned | None = None
+        self._reminders: Reminders | None = None
+        self._process: Pid | None = None
+        self.states = policy.states(self, holder)
+        self.keys = policy.keys(self)
+        if self.site.stores.has_reminders(lease.name):
+            self.reminders()
+
+    def describe(self, key: bytes) -> str:
+        """An object in the words of the log."""
+        if key:
+            return f"the {self.policy.noun} {decode_name(key)!r} ({self.kind.__qualname__})"
+        return (
+            f"the {self.policy.noun if self.policy.alone else 'partition'} {decode_name(self.lease.name)!r}"
+        )
+
+    def log(self, key: bytes, fence: int = 0, pid: Pid | None = None) -> SubjectLogger:
+        """The logger for records about an object."""
+        term = decode_name(key or self.lease.name)
+        return log_about(self.site.node, term, fence or self.lease.fence, pid, kind=self.kind.__qualname__)
+
+    def pid_of(self, key: bytes) -> Pid | None:
+        """The process of an object. A shard with many has one for itself too, which does nothing."""
+        if key or self.policy.alone:
+            return self.active[key].pid if key in self.active else None
+        if self._process is None and not self.over:
+            self._process = start_proxy(self.site.kernel, lambda _: None, self.describe(b"")).pid
+        return self._process
+
+    # For the owner
+
+    async def start(self, state: object) -> None:
+        """Take a state over. Afterwards, the shard has `begun`, or it ends."""
+        await self.states.take(state)
+        if self.lease.valid() and not self.over:
+            await self.keys.begin()
+            self.begun = not self.over and all(one.stage is Stage.RUNNING for one in self.active.values())
+
+    def open(self) -> None:
+        """Handle messages, and run jobs."""
+        if not self.over and self.states.cargo is None:
+            self._quiescing = False
+            self.admit(messages=True, jobs=True)
+            self.keys.opened()
+
+    async def quiesce(self, wanted: Callable[[], bool], *, stops: bool) -> bool:
+        """Let jobs and messages in progress end, and begin no others. Returns whether `collect` may follow, or has to.
+
+        What takes too long is cancelled, unless one object is the shard, and it need not stop in any case.
+        """
+        self._quiescing = True
+        rest = Rest(self.lease, self, self.policy.patience, wanted)
+        if await rest.wait(stops=stops) or not wanted():
+            return wanted()
+        if self.policy.alone and not (stops or self.lease.hurried):
+            only_reentrant = rest.reentrant_calls() and await rest.beside_reentrant(self.site.config.park_s)
+            if not only_reentrant:
+                return False
+        left = await rest.unfinished()
+        if not left or not wanted():
+            return wanted()
+        self.log(b"").warning(
+            "%s still has %s in progress after %g s, so they are cancelled",
+            self.describe(b""),
+            left,
+            self.lease.patience_s(),
+        )
+        self._quiescing = False
+        return await rest.break_off() or not self.policy.alone
+
+    async def collect(self) -> Handed | None:
+        """Have all activations hand over, some in each turn of the loop. Returns the cargo, or None if the shard ends instead."""
+        site, alone = self.site, self.policy.alone
+        self._quiescing = self.is_open = False
+        self.note_use()
+
+        def limit_s() -> float:
+            return STOP_PATIENCES * self.lease.patience_s() + site.kernel.config.exit_deadline_s
+
+        countdown = Countdown(site.pacer, limit_s())
+        while any(not alone or one.stage is not Stage.HANDED for one in self.active.values()):
+            if staying := [one for one in self.active.values() if one.stage <= Stage.RUNNING]:
+                begun: asyncio.Future[None] = site.kernel.loop.create_future()
+                site.stops.add(self._leave, staying)
+                site.stops.add(begun.set_result, [None])
+                await asyncio.shield(begun)
+            elif countdown.left_s > 0:
+                await countdown.wait(self._next_change(), LOOK_S)
+                countdown.shorten(limit_s())
+            else:
+                self.log(b"").error(
+                    "%d objects of %r have not stopped in time, so their states since their last checkpoints are lost",
+                    len(self.active),
+                    decode_name(self.lease.name),
+                )
+                site.stops.add(lambda one: one.end("kill"), list(self.active.values()))
+                break
+        return self.states.collected()
+
+    async def resume(self, reason: object) -> None:
+        """The move was called off: take back what was handed over. Afterwards, the shard can `open`, or it ends."""
+        if any(one.control is not None and one.control.terminated for one in self.active.values()):
+            self.end(reason)  # the next ownership begins with the cargo
+        elif self.states.cargo is not None and not self.over:
+            await self.states.take_back()
+
+    async def terminate(self, reason: object) -> None:
+        """Run `terminate` in what is left, so that it has ended when the next owner starts."""
+        for control in [one.control for one in self.active.values() if one.control is not None]:
+            with suppress(CalleeExited):
+                await control.terminate(reason)
+
+    async def finish(self, reason: object) -> None:
+        """End the shard when its jobs and the messages in progress are done, or have taken too long. No state is kept."""
+        if (one := self.active.get(b"")) is not None:
+            await one.not_retiring()
+        if one is None or one.stage not in DELETED:  # otherwise it ends by itself
+            rest = Rest(self.lease, self, self.policy.patience, lambda: not self.over)
+            await rest.beside_reentrant()  # reentrant calls may wait for ever
+            await rest.unfinished()
+            self.end(reason)
+
+    def interrupt(self) -> None:
+        """The lease is lost: cancel all work."""
+        self._quiescing = self.is_open = False
+        for one in list(self.active.values()):
+            one.interrupt()
+
+    def renew(self) -> None:
+        """The lease has a new fence."""
+        for one in self.active.values():
+            one.renew(self.lease.fence)
+
+    def mark_used(self) -> None:
+        self.used = True
+
+    def note_use(self) -> bool:
+        """Bring `used` up to date: an object may have acted by itself, with a timer, a task or a child."""
+        self.used = self.used or any(one.used for one in self.active.values())
+        return self.used
+
+    def take_unbegun(self) -> list[Caller]:
+        """Begin no further message, and remove all that wait. Returns their callers, in order."""
+        self._quiescing = self.is_open = False
+        waiting, self.waiting, self._chained = self.waiting, {}, {}
+        messages = [message for some in waiting.values() for message in some]
+        messages += [message for one in self.active.values() for message in one.take_unbegun()]
+        return [message.caller for message in sorted(messages, key=lambda message: message.number)]
+
+    def end(self, reason: object, *, failure: object = None, crash: object = None) -> None:
+        """Stop all activations, without a `hand_over`."""
+        if not self.over:
+            self.over, self.failure, self.crash = True, failure, crash
+            self._quiescing = self.is_open = False
+            self.keys.close()
+        activations = list(self.active.values())
+        for one in activations[:1]:
+            one.end(reason)
+        if activations[1:]:
+            self.site.stops.add(lambda one: one.end(reason), activations[1:])
+        self._changed()
+
+    async def ended(self) -> None:
+        while self._on_end is not None:
+            await asyncio.shield(self._next_change())
+
+    def _next_change(self) -> "asyncio.Future[None]":
+        if self._change is None:
+            self._change = self.site.kernel.loop.create_future()
+        return self._change
+
+    def _changed(self) -> None:
+        change, self._change = self._change, None
+        if change is not None:
+            change.set_result(None)
+        if self.over and not self.active and (on_end := self._on_end) is not None:
+            if self._reminders is not None:
+                self._reminders.stop()
+            if self._process is not None:
+                self.site.kernel.stop_process(self._process, SAVED)
+            self._on_end = self._stored = self._reminders = None  # they refer to this shard
+            on_end()
+
+    # Messages
+
+    def reachable(self, key: bytes) -> ProcessControl | None:
+        """The process of an object, for a call that takes the direct way."""
+        if not self.is_open:
+            return None
+        self.used = True
+        one = self.keys.called(key, self.active.get(key)) if key else self.active.get(key)
+        return None if one is None else one.control
+
+    def deliver(self, key: bytes, request: Request, origin: Origin = LIBRARY) -> None:
+        """Pass on a message. Its caller gets the reply, or is among those of `take_unbegun`."""
+        self.used = True
+        self._numbers += 1
+        message, one = Message(key, request, self._numbers, origin), self.active.get(key)
+        if one is None and not self._has_room(message):
+            return
+        if request.chain:
+            self._chained[message] = None
+        if one is None:
+            self.waiting.setdefault(key, []).append(message)
+            self.settle(key)
+        else:
+            self.keys.called(key, one)
+            one.accept(message)
+        if request.chain and self._quiescing and not self.is_open:
+            self._steer()
+
+    def _has_room(self, message: Message) -> bool:
+        """Count a message that has to wait, or refuse it."""
+        key, size_bytes = message.key, self._waiting_bytes.get(message.key, 0)
+        if size_bytes < HELD_LIMIT_BYTES and len(self.waiting.get(key, ())) < HELD_LIMIT:
+            self._waiting_bytes[key] = size_bytes + message.origin.size_bytes
+            return True
+        held = f"{HELD_LIMIT:,} messages" if size_bytes < HELD_LIMIT_BYTES else f"{HELD_LIMIT_BYTES:,} bytes"
+        self.site.report("messages to %s were dropped, because too many wait", key, self.lease.fence)
+        message.refuse(MailboxFull(f"{held} wait for {self.describe(key)}; the call was not handled"))
+        return False
+
+    def _remind(self, due: Due) -> None:
+        if not self.over:
+            self.deliver(due.reminder.key, Request(REMINDER, (due,), {}, due))
+
+    def answered(self, message: Message) -> None:
+        self._chained.pop(message, None)
+        if self._quiescing and not self.is_open:
+            self._steer()
+
+    def refuse(self, key: bytes, error: Callable[[], Exception], chosen: Callable[[Message], bool]) -> int:
+        """Fail the chosen ones of the messages that wait for a key. Returns their number."""
+        waiting = self._take_waiting(key)
+        if others := [message for message in waiting if not chosen(message)]:
+            self.waiting[key] = others
+            self._waiting_bytes[key] = sum(message.origin.size_bytes for message in others)
+        refused = [message for message in waiting if chosen(message)]
+        for message in refused:
+            self._chained.pop(message, None)
+        self.site.starts.add(lambda message: message.refuse(error()), refused)
+        return len(refused)
+
+    def _take_waiting(self, key: bytes) -> list[Message]:
+        self._waiting_bytes.pop(key, None)
+        return self.waiting.pop(key, [])
+
+    def members(self) -> Collection[Activation]:
+        """See `Doors`. One that still starts has nothing to hand over, and may hang."""
+        return [one for one in self.active.values() if one.stage is not Stage.STARTING]
+
+    def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
+        """See `Doors`."""
+        if self.over or not self.lease.valid():
+            messages = False
+        if jobs is not None:
+            self._jobs_held = not jobs
+        for one in self.active.values() if jobs else ():
+            if one.stage is Stage.RUNNING:
+                one.release_jobs()
+        if messages is not None:
+            self.is_open = messages
+        self._steer()
+        if messages:
+            self.settle_all()
+
+    def _steer(self) -> None:
+        """Hold or release the activations. While the shard quiesces, a call for which one of them waits is let in."""
+        awaited = self._awaited() if self._quiescing and not self.is_open else {}
+        self.exceptions += any(key not in self.active or _is_held(self.active[key]) for key in awaited)
+        for one in [one for one in self.active.values() if one.stage is Stage.RUNNING]:
+            if self.is_open:
+                one.release()
+            elif calls := awaited.get(one.key):
+                one.release(partial(_precedes_any, calls))
+            else:
+                one.hold()
+            if self._jobs_held:
+                one.hold_jobs()
+        for key in awaited:
+            if key not in self.active and self.may_start(key):
+                self.keys.settle(key)
+
+    def _awaited(self) -> dict[bytes, list[Message]]:
+        """By key: the calls for which an activation of this shard waits."""
+        awaited: dict[bytes, list[Message]] = {}
+        controls = {one.control.pid: one.control for one in self.active.values() if one.control is not None}
+        for call in self._chained:
+            own = self.pid_of(call.key)
+            if any(
+                pid in controls and (pid != own or controls[pid].reentrant_calls)
+                for pid in call.request.chain
+            ):
+                awaited.setdefault(call.key, []).append(call)
+        return awaited
+
+    # For the keys and the activations
+
+    def may_start(self, key: bytes) -> bool:
+        return not self.over and self.lease.valid() and not self.states.blocks(key)
+
+    def settle(self, key: bytes) -> None:
+        """Start or stop a key, if that is due and can be done now."""
+        if self.is_open and self.may_start(key):
+            self.keys.settle(key)
+
+    def settle_all(self) -> None:
+        """`settle` the keys for which messages wait."""
+        if self.waiting:
+            self.site.starts.add(self.settle, list(self.waiting))
+        if self._quiescing and not self.is_open:
+            self._steer()
+
+    def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
+        """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
+        one = self.active[key] = Activation(self, key, fence, self.states.record(key))
+        for message in self._take_waiting(key):
+            one.returned(message)
+        return one, one.start()
+
+    def began(self, one: Activation) -> None:
+        self.states.began(one)
+        self.keys.began(one)
+        if self.is_open and not self._jobs_held:
+            one.release()
+        else:
+            self._steer()
+        if self._change is not None:
+            self._changed()
+
+    def gone(self, one: Activation) -> None:
+        del self.active[one.key]
+        if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
+            self.waiting[one.key] = unbegun
+        self.keys.gone(one)
+        if self._quiescing and not self.is_open:
+            self._steer()
+        self._changed()
+
+    def stop(self, one: Activation, steps: Coroutine[Any, Any, object]) -> None:
+        """Have an activation stop by these steps. Until then, nothing else stops or releases it."""
+
+        async def stopping() -> None:
+            with suppress(CalleeExited):  # its last checkpoint counts
+                await steps
+            self._changed()
+
+        one.step(Event.STOP)
+        self.site.task(stopping())
+
+    async def stop_alone(self, one: Activation, *, saves: bool) -> None:
+        """Stop an activation after its jobs and the message in progress, while the shard goes on."""
+        rest = Rest(self.lease, Alone(one), self.policy.patience, self.lease.valid)
+        if not await rest.wait(stops=True) and await rest.unfinished() and saves:
+            await rest.break_off()
+        if saves:
+            await self._put_away(one, None)
+        else:
+            self.end_retired(one)
+
+    def _leave(self, one: Activation) -> None:
+        """Stop an activation that is held. The usual one needs no task for that."""
+        if one.stage is Stage.STARTING:
+            one.end(SAVED)
+        if one.stage is not Stage.RUNNING:
+            return
+        one.hold()
+        one.step(Event.STOP)
+        try:
+            begun = one.hand_over_now()
+            if not isinstance(begun, Handed) or (one.control is not None and one.control.dependents):
+                self.stop(one, self._put_away(one, begun))
+            elif (saving := self._handed(one, begun)) is not None:
+                self.stop(one, self._end_after(one, saving))
+        except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises; the others have to stop
+            self.lost(one, error)
+            if isinstance(error, KeyboardInterrupt):
+                self.site.kernel.scheduler.pass_on(error)
+
+    async def _put_away(self, one: Activation, begun: Handed | Awaitable[object] | None) -> None:
+        try:
+            saving = self._handed(one, await one.hand_over(begun))
+        except CalleeExited:
+            raise
+        except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
+            self.lost(one, error)
+        else:
+            if saving is not None:
+                await self._end_after(one, saving)
+
+    def _handed(self, one: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
+        """Returns the save that is still needed. One that is alone stays until the move is certain."""
+        one.step(Event.HANDED)
+        saving = None if one.stage in DELETED else self.states.put_away(one, handed)
+        if saving is None and not (self.policy.alone and one.stage is Stage.HANDED):
+            one.end(SAVED)
+        return saving
+
+    async def _end_after(self, one: Activation, saving: Awaitable[object]) -> None:
+        await saving
+        one.end(SAVED)
+
+    def lost(self, one: Activation, error: BaseException) -> None:
+        """Stop an activation that could not hand over."""
+        one.log.error(
+            "hand_over of %s failed, so its state since its last checkpoint is lost", one, exc_info=error
+        )
+        one.end(error if self.policy.alone else SAVED)
+
+    def exists(self, one: Activation) -> Sequence[Compare]:
+        return self.keys.exists(one)
+
+    async def erase(self, one: Activation) -> None:
+        await self.keys.erase(one)
+
+    def end_retired(self, one: Activation) -> None:
+        one.end(self.policy.retired_reason)
+
+    def stored(self) -> Owned:
+        """The way to the state store."""
+        if self._stored is None:
+            lease = self.lease
+            self._stored = Owned(
+                self.site.stores, lease.name, lambda: lease.fence, lambda: not self.over and lease.valid()
+            )
+        return self._stored
+
+    def reminders(self) -> Reminders:
+        """Those of earlier owners are delivered from the first call on."""
+        if self._reminders is None:
+            self._reminders = Reminders(self.stored(), self.site.clock, self.site.starts, self._remind)
+            if self.site.stores.has_reminders(self.lease.name):
+                self._reminders.load()
+        return self._reminders
+
+
+def _is_held(one: Activation) -> bool:
+    return one.stage is Stage.RUNNING and one.control is not None and one.control.held
+
+
+def _precedes_any(calls: list[Message], message: Message) -> bool:
+    return any(map(message.precedes, calls))

@@ -1,0 +1,106 @@
+"""A shard that is one singleton: the two begin and end together, and the singleton's state is that of the shard."""
+
+import asyncio
+from typing import Any
+
+from quorate.consensus import Delete
+from quorate.core import Caller, Request, sleep
+from quorate.registry.objects.singleton import Parked
+from quorate.registry.records.keys import WANTS
+from quorate.registry.routing.messages import RECONCILE
+
+from .activation import Activation, Handed
+from .lease import GuardedRecord
+from .lifecycle import Stage
+from .shard import SAVED, Holder, Keys, Shard
+
+LOOK_S = 0.01  # how often to look whether this node has seen its own write
+
+
+class OneKey(Keys):
+    async def begin(self) -> None:
+        _, taking = self.shard.activate(b"", self.shard.lease.fence)
+        if taking is not None:
+            await asyncio.wait([taking])
+
+    def gone(self, activation: Activation) -> None:
+        failed = activation.stage is Stage.FAILED
+        error = activation.error
+        self.shard.end(SAVED, failure=error if failed else None, crash=None if failed else error)
+
+    async def erase(self, activation: Activation) -> None:
+        """Returns when this node knows that it must not start the singleton again."""
+        lease = self.shard.lease
+        done, specs = await lease.txn([], [Delete(WANTS + lease.name)]), lease.site.directory.wants
+        activation.deleted()
+        while lease.name in specs and specs[lease.name].revision < done.revision and lease.valid():
+            await sleep(lease.site.clock, LOOK_S)
+
+
+class WholeState:
+    """See `States`."""
+
+    __slots__ = ("_first", "_holder", "_saving", "_shard", "cargo")
+
+    def __init__(self, shard: Shard, holder: Holder) -> None:
+        self._shard = shard
+        self._holder = holder
+        self._first: object = None
+        self.cargo: Handed | None = None
+        # A checkpoint that the singleton waits for, while nothing else can change its state. It is whole, even if its message is not.
+        self._saving: bytes | None = None
+
+    async def take(self, state: object) -> None:
+        self._first = state
+
+    async def take_back(self) -> None:
+        one = self._shard.active.get(b"")
+        if self.cargo is not None and one is not None and one.stage is Stage.HANDED:
+            await asyncio.wait([one.take_over(self.cargo.state)])
+
+    def record(self, key: bytes) -> GuardedRecord:
+        return self._holder.record
+
+    def first(self, activation: Activation) -> tuple[object, bool]:
+        state, self._first = self._first, None
+        return state, False
+
+    def began(self, activation: Activation) -> None:
+        self.cargo = None
+
+    def last(self, activation: Activation) -> bytes | None:
+        return self._holder.last_save()
+
+    async def save(self, activation: Activation, state: object, merged: int | None) -> None:
+        data, control = self._shard.site.encode_state(state, "checkpoint"), activation.control
+        self._shard.note_use()
+        self._saving = (
+            data if control is not None and not (control.dependents or control.reentrant_calls) else None
+        )
+        try:
+            await self._holder.checkpoint(data, merged)
+        except BaseException as error:
+            if isinstance(error, Exception) or self._shard.lease.valid():  # so the singleton goes on
+                self._saving = None
+            raise
+        self._saving = None  # the caller continues in this very step, or never if the gate has closed
+        if self.cargo is not None:  # it is taking its state back
+            self.cargo = self.cargo._replace(outcome=data)
+
+    def put_away(self, activation: Activation, handed: Handed) -> None:
+        self.cargo = handed
+
+    def collected(self) -> Handed | None:
+        return self.cargo
+
+    def known(self) -> Handed | None:
+        return self.cargo if self._saving is None else Handed(None, self._saving)
+
+    def merge(self, parked: Parked[Any], caller: Caller) -> None:
+        self._shard.deliver(b"", Request(RECONCILE, (parked,), {}, caller))
+
+    def blocks(self, key: bytes) -> bool:
+        return False
+
+    def tidy(self) -> None:
+        return

@@ -1,0 +1,238 @@
+"""The parts of `Singletons`, and the events between them.
+
+They are `directory` (what the store says), `wants` (which singletons should run), `controller` (which node gets what), `host` (what runs
+here), `router` (where messages go) and `record` (what this node offers), all inside one `transport`.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from quorate.consensus import (
+    Store,
+    StoreError,
+)
+from quorate.core import (
+    DecodeError,
+    Disk,
+    Pid,
+    ProcessNode,
+    Ref,
+    Timer,
+    sleep,
+)
+from quorate.registry.custody.unlisted import offer_unlisted
+from quorate.registry.errors import RegistryError
+from quorate.registry.logs import log_about
+from quorate.registry.names.registration import Name
+from quorate.registry.objects.singleton import Singleton
+from quorate.registry.placement.controller import Controller
+from quorate.registry.placement.wants import Wants
+from quorate.registry.records.directory import Directory
+from quorate.registry.records.parking import Parking
+from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.routing.router import Router
+from quorate.registry.routing.transport import REPLIES, SingletonTransport
+from quorate.registry.shards.site import HostConfig, Site
+from quorate.registry.states.port import StateStore
+from quorate.registry.states.sweeper import Sweeper
+
+from .host import Host
+from .member_record import MemberRecord
+
+log = logging.getLogger("quorate.registry")
+
+TICK_S = 0.5
+STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
+RETRY_S = 0.2
+MANY = 10_000  # singletons with an owner each, of which the log warns
+
+Get = Callable[[Name[Any]], Awaitable[object]]
+
+
+class Parts:
+    def __init__(
+        self,
+        node: ProcessNode,
+        store: Store,
+        disk: Disk | None,
+        states: StateStore | None,
+        config: HostConfig,
+        record: Callable[[Host], MemberRecord],
+        max_moves: int,
+        settle_s: float,
+    ) -> None:
+        self._node = node
+        self._store = store
+        self._disk = disk
+        self._clock = node.runtime.clock
+        transport = self.transport = SingletonTransport(node, self)
+        directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock)
+        self.wants = Wants(node, store, directory)
+        self.host = Host(Site(node, store, directory, transport, config, self._ref, states), Parking(disk))
+        self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
+        self.sweeper = Sweeper(self.host.site.stores)
+        self.record = record(self.host)
+        self.controller = Controller(
+            node, store, directory, transport, clear=self.wants.clear, max_moves=max_moves, settle_s=settle_s
+        )
+        self._session_watch = store.session.subscribe(self._session_changed)
+        self._leader_watch = store.subscribe_leader(lambda leader: self.controller.members_changed())
+        self._tick_timer: Timer | None = None
+        self._due = self._clock.monotonic()  # when the next tick is due
+        self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
+        self._only_ones: set[type] = set()  # functions with `@only_one` that have been started
+        self._many = MANY
+
+    def open(self, get: Get) -> None:
+        """`get(name)` has a singleton run."""
+        self.transport.submit(self.directory.open)
+        self.sweeper.open()
+        offer_unlisted(self.host.site, self.router.ref, self._disk)
+        if self._store.session.id:
+            self._session_changed(self._store.session.id, True)
+        self._tick(get)
+
+    async def close(self) -> None:
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
+        self._session_watch.cancel()
+        self._leader_watch.cancel()
+        self.directory.close()
+        self.sweeper.close()
+        await self.router.close()
+        await self.transport.close()
+        await self.host.keeper.close()
+
+    def loop_delay_s(self) -> float:
+        return max(0.0, self._clock.monotonic() - self._due, *self._late_s)
+
+    # Events from the parts (see `Reader` and `DirectoryListener`)
+
+    def message_arrived(self, name: bytes, item: object) -> None:
+        if isinstance(item, REPLIES):
+            self.router.message_arrived(name, item)
+            return
+        try:
+            self.host.message_arrived(name, item)
+        except DecodeError as error:
+            log.warning("dropped an invalid message for a singleton: %s", error)
+
+    def host_down(self, host: Pid) -> None:
+        self.host.host_down(host)
+        self.router.host_down(host)
+
+    def not_sent(self, host: Pid, name: bytes) -> None:
+        self.host.not_sent(host, name)
+        self.router.not_sent(host, name)
+
+    def node_up(self, node: str, creation: int) -> None:
+        self.router.node_up(node, creation)
+
+    def want_changed(self, name: bytes) -> None:
+        self.transport.submit(self.host.want_changed, name)
+        self.transport.submit(self.router.want_changed, name)
+        self.controller.changed(name)
+
+    def partitioned_changed(self, partition: bytes, name: bytes) -> None:
+        self.transport.submit(self.host.partitioned_changed, partition, name)
+
+    def place_changed(self, name: bytes) -> None:
+        self.transport.submit(self.host.place_changed, name)
+        self.controller.changed(name)
+
+    def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
+        self.transport.submit(self.host.owner_changed, name, own, revision)
+        self.transport.submit(self.router.owner_changed, name, own, revision)
+        self.controller.changed(name)
+
+    def failure_changed(self, name: bytes) -> None:
+        self.controller.failure_changed(name)
+        self.transport.submit(self.router.failure_changed, name)
+
+    def members_changed(self) -> None:
+        self.controller.members_changed()
+
+    def _session_changed(self, session: int, opened: bool) -> None:
+        if not opened and self.host.shards:
+            self._report_lost()
+            self.record.clear_up()
+        if opened and not self.record.first_session:
+            # Until now, this node's copy of the store may have been long out of date, with owners that are dead.
+            self.record.begin(session)
+            self.transport.submit(self.directory.listen, self)
+        self.transport.submit(self.host.session_changed, session, opened)
+        if opened:
+            self.transport.submit(self.record.write)
+
+    def _report_lost(self) -> None:
+        """Log that the session is lost, and whether that is because this node's event loop did not run."""
+        now = self._clock.monotonic()
+        stood_s = max(now - self._due, self._late_s[-1])
+        why = "the store did not confirm it in time"
+        if stood_s >= STOOD_S:
+            stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
+            if stack is not None and "_session_changed" in stack:
+                stack = None  # the stack was taken only now
+            why = f"the event loop of this node did not run for {stood_s:.1f} s"
+            why += (
+                f", and was last seen in\n{stack}"
+                if stack
+                else ". Its process was paused, or got no CPU time"
+            )
+        log.warning(
+            "the session of %s has ended, so its singletons stop, and may start on other nodes: %s",
+            self._node.name,
+            why,
+        )
+
+    def _warn_of_many(self) -> None:
+        count = len(self.directory.wants) - self.directory.partitions
+        if count >= self._many:
+            self._many = 4 * count
+            log.warning(
+                "%d singletons have an owner each, so a failover may take several seconds longer. Set `partitioned = True` in "
+                "classes that have thousands",
+                count,
+            )
+
+    def _tick(self, get: Get) -> None:
+        now = self._clock.monotonic()
+        self._late_s.append(now - self._due)
+        self._due = now + TICK_S
+        self._tick_timer = self._clock.call_later(TICK_S, self._tick, get)
+        self.directory.tick(self._clock.monotonic())
+        self.transport.submit(self.host.tick)
+        self.transport.submit(self.router.tick)
+        self.transport.submit(self.record.write)
+        self.controller.tick()
+        self._start_only_ones(get)
+        self._warn_of_many()
+
+    def _start_only_ones(self, get: Get) -> None:
+        """Look for functions with `@only_one` that were exported since."""
+        for kind in self._node.exports.servers().values():
+            if (
+                issubclass(kind, Singleton)
+                and kind._quorate_only_one is not None
+                and kind not in self._only_ones
+            ):
+                self._only_ones.add(kind)
+                self.transport.task(self._start_only_one(get, Name(kind, kind._quorate_only_one)))
+
+    async def _start_only_one(self, get: Get, name: Name[Any]) -> None:
+        """Have the function of `@only_one` run."""
+        while True:
+            try:
+                await get(name)
+            except StoreError:
+                await sleep(self._clock, RETRY_S)
+            except RegistryError as error:
+                log_about(self._node, name.key).error("%r does not run: %s", name.key, error)
+                return
+            else:
+                return
+
+    def _ref(self, name: bytes, key: bytes) -> Ref[Any]:
+        return self.router.entity(name, key) if key else self.router.ref(name)
