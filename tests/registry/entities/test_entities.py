@@ -154,7 +154,7 @@ def test_an_entity_that_hands_over_none_leaves_no_record() -> None:
             ref = singles["a"].entity(Forgetful, "alice")
             with pytest.raises(
                 CallTimeout,
-                match=r"no reply to add from the entity 'alice' \(.*Forgetful\), which no running node",
+                match=r"no reply to add from the entity 'alice' \(.*Forgetful\) \(no node exports .*Forgetful\)",
             ):
                 await singles.soon(ref.within(1.0).call(Forgetful.add, 5))
             singles.nodes["a"].exports.export(Forgetful)
