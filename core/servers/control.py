@@ -87,6 +87,8 @@ class Controlled(Runnable, Protocol):
 
     def drop_control(self) -> None: ...
 
+    def drop_mailbox(self) -> None: ...
+
     def room_found(self) -> None: ...
 
     def reentrant_calls(self) -> int: ...
@@ -121,7 +123,10 @@ class ProcessControl:
         self.kept = False  # in use outside the process, so it must not be dropped
         self.observer: Observer | None = None
         self.on_exit: Callable[[object], object] | None = None
-        """Called with the reason when the process is dead. It is for one owner, and much smaller than a monitor."""
+        """Called with the reason when the process is dead. It is for one owner, and much smaller than a monitor.
+
+        The messages that were not begun stay in the mailbox. The owner takes its own, and then calls `cell.drop_mailbox`.
+        """
         self.terminated = False  # see `terminate`
         self.used = False  # the process has started to handle a message
         self.cell = cell

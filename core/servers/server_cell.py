@@ -558,6 +558,11 @@ class ServerCell(Cell):
         self._over()
         self.finish()
 
+    def drop_mailbox(self) -> None:
+        """A mailbox whose control has an `on_exit` stays for that to take."""
+        if self.control is None or self.control.on_exit is None:
+            super().drop_mailbox()
+
     def finish(self) -> None:
         """See `Cell.finish`. Callers that still wait for a reply get `CalleeExited`."""
         if self._current is not NOTHING:

@@ -241,7 +241,9 @@ class Activation:
         unbegun, self._returned = list(self._returned), ()
         if self.control is not None:
             self.control.hold()
-            unbegun += filter(None, map(_message_in, self.control.take_mailbox()))
+            mailbox = self.control.take_mailbox()
+            unbegun += filter(None, map(_message_in, mailbox))
+            self.control.put_back([one for one in mailbox if _message_in(one) is None])
         return unbegun
 
     def hold(self) -> None:
@@ -255,11 +257,9 @@ class Activation:
         if self.stage not in MAY_HANDLE or control is None:
             return
         if passes is not None or self._returned:
-            mailbox = control.take_mailbox()
-            messages = [message for one in mailbox if (message := _message_in(one)) is not None]
-            waiting = sorted([*messages, *self._returned], key=lambda message: message.number)
+            waiting = sorted(self.take_unbegun(), key=lambda message: message.number)
             self._returned = [one for one in waiting if passes is not None and not passes(one)]
-            own = [one for one in mailbox if _message_in(one) is None]
+            own = control.take_mailbox()
             control.put_back([*own, *[one.give(self) for one in waiting if passes is None or passes(one)]])
         control.release()
 
@@ -382,6 +382,8 @@ class Activation:
         self.step(Event.EXIT)
         self.server = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)
+        if self.control is not None:
+            self.control.cell.drop_mailbox()
 
     # What the object asks of its host (`HostServices`)
 

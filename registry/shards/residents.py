@@ -74,6 +74,10 @@ class Residents(Keys):
         for key in list(self._failing):
             self._forget_failures(key)
 
+    def is_halted(self, key: bytes) -> bool:
+        spec, failing = self._spec(key), self._failing.get(key)
+        return spec is None or spec.paused or (failing is not None and failing.tries > 0)
+
     def exists(self, activation: Activation) -> Sequence[Compare]:
         return [created_at(WANTS + activation.key, self._created.get(activation.key, 0))]
 

@@ -87,6 +87,10 @@ class Keys:
     def gone(self, activation: Activation) -> None:
         """Nothing is left of it. Its unhandled messages wait."""
 
+    def is_halted(self, key: bytes) -> bool:
+        """Whether a key that does not run may stay so for any length of time."""
+        return False
+
     def exists(self, activation: Activation) -> Sequence[Compare]:
         """What a write has to check, besides the ownership."""
         return ()
@@ -352,9 +356,10 @@ class Shard:
             self._steer()
 
     def _has_room(self, message: Message) -> bool:
-        """Count a message that has to wait, or refuse it."""
+        """Count a message that has to wait, or refuse it. A key that is about to start takes all, because a move may bring a whole mailbox."""
         key, size_bytes = message.key, self._waiting_bytes.get(message.key, 0)
-        if size_bytes < HELD_LIMIT_BYTES and len(self.waiting.get(key, ())) < HELD_LIMIT:
+        fits = size_bytes < HELD_LIMIT_BYTES and len(self.waiting.get(key, ())) < HELD_LIMIT
+        if fits or not self.keys.is_halted(key):
             self._waiting_bytes[key] = size_bytes + message.origin.size_bytes
             return True
         held = f"{HELD_LIMIT:,} messages" if size_bytes < HELD_LIMIT_BYTES else f"{HELD_LIMIT_BYTES:,} bytes"

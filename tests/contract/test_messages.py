@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 import quorate
 
 from .probes import Probe
@@ -124,3 +126,33 @@ async def test_only_an_idempotent_call_is_made_again_when_the_owner_dies(stage):
 async def test_a_call_that_ends_every_owner_is_not_repeated_for_ever(stage):
     assert await stage.ask("leave") == stage.all_are(quorate.CalleeExited)
     assert heard(stage) == stage.all_are(["leave"] * 6)
+
+
+class Counts(Probe):
+    def count(self):
+        self.world.acts[self.name].append(None)
+
+    async def nap(self, then_fail):
+        await asyncio.sleep(2)
+        if then_fail:
+            self.fail()
+
+
+@pytest.mark.parametrize("event", ["crash", "move"])
+@on_stage(Counts)
+async def test_a_long_mailbox_reaches_the_next_process_whole(stage, event):
+    casts = 600  # more than one slice of a dead process's mailbox
+
+    async def send(one):
+        ref = await stage.ref(one, FIRST)
+        ref.cast(one.cls.nap, event == "crash")
+        for _ in range(casts):
+            ref.cast(one.cls.count)
+
+    await stage.tell("read")
+    await stage.each(lambda one: stage.sim.start(FIRST, send(one)))
+    if event == "move":
+        await stage.pin(SECOND)
+        await stage.until_on(SECOND)
+    await stage.sim.run_for(10)
+    assert stage.seen(lambda key: len(stage.world.acts[key])) == stage.all_are(casts)

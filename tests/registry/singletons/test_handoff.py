@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.consensus import Delete
-from quorate.core import CalleeExited, CallError, Pid, Ref
+from quorate.core import CalleeExited, CallError, Pid, Ref, sleep
 from quorate.registry import Name, Singleton
 from quorate.registry.records.keys import (
     CHECKPOINTS,
@@ -570,5 +570,30 @@ def test_a_node_stays_until_a_caller_that_came_after_the_move_knows_the_new_owne
             assert not draining.done(), "if a left now, c could not tell what became of its next calls"
             singles.stores["c"].connect_again()
             await singles.until(draining.done, 2.0)
+
+    run(main())
+
+
+class Naps(Ledger):
+    async def nap(self) -> None:
+        await sleep(self.node.runtime.clock, 3.0)
+
+
+@pytest.mark.parametrize(
+    "limit", ["held_for_a_partitioned_singleton", "bytes_held_for_a_partitioned_singleton"]
+)
+def test_the_limits_for_a_paused_singleton_cost_a_move_no_message(monkeypatch, limit) -> None:
+    shrink(monkeypatch, **{limit: 3})
+
+    async def main() -> None:
+        async with Singles("ab", Naps) as singles:
+            ref = await singles["a"].get(Name(Naps, "x"), pin=singles.full("a"))
+            await singles.soon(ref.call(Naps.add, 0))
+            ref.cast(Naps.nap)
+            for _ in range(20):
+                ref.cast(Naps.add, 1)
+            await singles["a"].move("x", singles.full("b"))
+            await singles.runs_on("x", "b")
+            assert await singles.soon(ref.call(Naps.add, 0)) == 20
 
     run(main())
