@@ -13,7 +13,7 @@ from quorate import cluster_store
 from quorate.consensus import Put, RaftStore, StoreChannel
 from quorate.consensus.engines.member.store import MemberStore
 from quorate.core import Channel, NodeLost, Peer
-from quorate.core.node import ProcessNode
+from quorate.core.lowlevel import LowLevel
 from quorate.jepsen_like import Simulation, simulate
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -30,10 +30,10 @@ class Lane:
         self.most_bytes = 0  # that were on their way from one node to another
         self.on_way = Counter[tuple[str, str]]()
         free_at: dict[tuple[str, str], float] = {}
-        send, receive = ProcessNode.send_channel, cluster_store._receive
+        send, receive = LowLevel.send_channel, cluster_store._receive
 
-        def sending(node: ProcessNode, peer: str, channel: Channel, payload: bytes) -> bool:
-            way, now = (node.name, peer), asyncio.get_running_loop().time()
+        def sending(node: LowLevel, peer: str, channel: Channel, payload: bytes) -> bool:
+            way, now = (node.kernel.name, peer), asyncio.get_running_loop().time()
             if self.cap_bytes_s is not None and len(payload) > KIB:
                 if now < free_at.get(way, now):
                     self.dropped += 1
@@ -48,7 +48,7 @@ class Lane:
             self.on_way[peer.name, store._name] -= len(data)
             receive(store, channel, peer, data)
 
-        monkeypatch.setattr(ProcessNode, "send_channel", sending)
+        monkeypatch.setattr(LowLevel, "send_channel", sending)
         monkeypatch.setattr(cluster_store, "_receive", receiving)
 
 
