@@ -33,6 +33,7 @@ from quorate.core.links.links import Links
 from quorate.core.runtime.real import RealClock, RealEntropy, RealNetwork
 from quorate.core.values.frames import Channel, FrameParser, Lane
 from quorate.core.values.packing import split
+from tests.ports import PORTS
 from tests.support import ManualClock
 
 T = TypeVar("T")
@@ -62,8 +63,7 @@ def run_on(loop: str, main: Coroutine[Any, Any, T]) -> T:
     return result
 
 
-_PORTS = range(20000, 32000)  # the kernel gives none of these to outgoing connections
-_ports = itertools.islice(itertools.cycle(_PORTS), random.randrange(len(_PORTS)), None)
+_ports = itertools.islice(itertools.cycle(PORTS), random.randrange(len(PORTS)), None)
 
 
 def free_port() -> int:
