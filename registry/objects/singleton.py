@@ -503,7 +503,11 @@ async def _remind(server: Singleton[Any], delivery: Due) -> None:
     await delivery.handle(call)
 
 
-async def _reconcile(server: Singleton[Any], parked: Parked[Any]) -> None:
+async def _reconcile(
+    server: Singleton[Any], parked: Parked[Any], current: Callable[[], bool] | None = None
+) -> None:
+    if current is not None and not current():
+        return
     parked = dataclasses.replace(
         parked, state=await upgraded(server, parked.state), base=await upgraded(server, parked.base)
     )

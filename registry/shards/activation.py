@@ -531,7 +531,7 @@ class States(Protocol):
         """Take in the state that an earlier owner has left. `caller` is told when that is done."""
 
     def blocks(self, key: bytes) -> bool:
-        """Whether a key has to wait for its state."""
+        """Whether a key has to wait for its state. If so, it is settled when that is there."""
         ...
 
     def tidy(self) -> None:

@@ -3,11 +3,13 @@
 A state is saved before its process is stopped. Only if the store does not take it, it is `Left`, and goes with the shard as its cargo. A
 later owner saves it if the store still has exactly the record that it was based on, and the object was not used since. So while there may
 be such states, a deletion leaves an empty record. A state that cannot be saved like that goes to `merges.py`, or is dropped.
+
+No object starts while a write of its record is in doubt, because it would overwrite a state that it has not seen.
 """
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
@@ -23,7 +25,7 @@ from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord, Write
-from .merges import FENCE_BYTES, Merges, fence_in
+from .merges import FENCE_BYTES, Held, Merges, fence_bytes, fence_in
 from .shard import SAVED, Holder, Shard
 
 SAVED_AT_ONCE = 50
@@ -32,6 +34,10 @@ SOON_S = 0.02  # how often to look whether something has ended
 INTERRUPTED = (
     "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
 )
+OVERLAP = (
+    "the state that %s left on %s cannot be merged, because it contains an earlier one that a later owner merges too. "
+    "Its checkpoints are kept, and its other changes are dropped. It was %.10000r"
+)
 
 
 class Left(NamedTuple):
@@ -39,6 +45,7 @@ class Left(NamedTuple):
 
     The fields after `is_saved` are only for classes that define `reconcile`. `run` is the fence of the activation on `node`, and `base`
     and `doubt` are its last confirmed checkpoint and a later one. An `interrupted` state has its own field, so that no earlier version saves it.
+    It `holds` the merges that the store has not confirmed, each with the fields of `Held`.
     """
 
     state: bytes | None
@@ -50,6 +57,7 @@ class Left(NamedTuple):
     base: bytes | None = None
     doubt: bytes | None = None
     interrupted: bytes | None = None
+    holds: Sequence[Sequence[Any]] = ()
 
 
 def state_in(item: KeyValue | None) -> bytes | None:
@@ -65,71 +73,108 @@ class StatesByKey:
         self._lease = shard.lease
         self._holder = holder
         self._left: dict[bytes, Left] = {}
-        self._records: WeakValueDictionary[bytes, GuardedRecord] = WeakValueDictionary()  # those in use
+        self._records: WeakValueDictionary[bytes, GuardedRecord] = (
+            WeakValueDictionary()
+        )  # those that were written
         self._doubted: dict[bytes, GuardedRecord] = {}  # those of which a write may still be carried out late
         self._adopting: set[bytes] = set()
+        self._recovering: set[bytes] = set()  # see `blocks`
         self._merges = Merges(shard, holder) if shard.kind._quorate_reconciles else None
 
     # Records
 
     def record(self, key: bytes) -> GuardedRecord:
-        path = entity_key(self._lease.name, key)
-        last, record = self._lease.site.store.peek(path).value, self._records.get(key)
-        if record is None:
-            record = self._records[key] = GuardedRecord(path, last)
-        else:
-            record.seen(last)
+        path, running = entity_key(self._lease.name, key), self._shard.active.get(key)
+        last = self._lease.site.store.peek(path).value
+        if running is None and key not in self._records:
+            return GuardedRecord(path, last)
+        record = self._records[key] if running is None else running.record
+        record.seen(last)
         return record
 
+    def _for_writing(self, key: bytes) -> GuardedRecord:
+        """The record of a key, which all its writers share."""
+        record = self._records[key] = self.record(key)
+        return record
+
+    def blocks(self, key: bytes) -> bool:
+        if key in self._adopting or key in self._recovering:
+            return True
+        record, left = self._doubted.get(key), self._left.get(key)
+        if key in self._shard.active or not ((record and record.doubt) or (left and left.interrupted)):
+            return False
+        self._recovering.add(key)
+        self._lease.site.task(self._recover(key))
+        return True
+
+    async def _recover(self, key: bytes) -> None:
+        """Complete what the last activation of a key, or an adoption, has left unfinished."""
+
+        async def finish() -> None:
+            async with (record := self._for_writing(key)).lock():
+                await record.settle(self._lease)
+            await self._pass_on_interrupted(key)
+
+        finished = await self._lease.persist(finish)
+        self._recovering.discard(key)
+        if finished:
+            self._shard.settle(key)
+            self._shard.steer()
+
     def first(self, activation: Activation) -> tuple[object, bool]:
-        left = self._left.get(activation.key)
-        unsaved = left is not None and left.interrupted is None
-        data = left.state if left is not None and unsaved else state_in(activation.record.last)
-        return None if data is None else self._shard.site.decode_state(data), unsaved
+        left = self._left.get(key := activation.key)
+        if self._merges is not None:
+            self._merges.held.pop(key, None)
+            for run, *_ in left.holds if left is not None else ():
+                self._merges.hold(key, run)
+        data = state_in(activation.record.last) if left is None else left.state
+        return None if data is None else self._shard.site.decode_state(data), left is not None
 
     def began(self, activation: Activation) -> None:
-        if self._left and (left := self._left.get(activation.key)) is not None and left.interrupted is None:
-            del self._left[activation.key]
+        self._left.pop(activation.key, None)
 
     def last(self, activation: Activation) -> bytes | None:
         return state_in(activation.record.last)
 
     async def save(self, activation: Activation, state: object, merged: int | None) -> None:
         data = None if state is None else self._shard.site.encode_state(state, "checkpoint")
-        await self._write(activation.key, activation.record, data, run=merged or 0)
+        if merged and self._merges is not None:
+            self._merges.hold(activation.key, merged)
+        await self._save(activation.key, data)
+
+    async def _save(self, key: bytes, data: bytes | None) -> None:
+        """Save the memory of an object. That supersedes what it has handed over before."""
+        await self._write(key, data, runs=() if self._merges is None else self._merges.runs_in(key))
+        self._left.pop(key, None)
 
     async def delete(self, key: bytes) -> None:
         self._left.pop(key, None)
-        await self._write(key, self.record(key), None, retires=True)
+        await self._write(key, None, retires=True)
 
     async def _write(
         self,
         key: bytes,
-        record: GuardedRecord,
         state: bytes | None,
         *,
-        run: int = 0,
+        runs: Sequence[int] = (),
         based_on: int | None = None,
         retires: bool = False,
     ) -> bool:
-        """Save a state, or delete it (None). It contains that of the activation `run`. Raises as `Lease.txn` does.
+        """Save a state, or delete it (None). It contains those of the activations `runs`. Raises as `Lease.txn` does.
 
         With `based_on`, nothing is written unless the record has that revision.
         """
+        record, merges = self._for_writing(key), self._merges
         _require_small(key, state)
 
         def change() -> Write | None:
             if based_on not in (None, record.revision):
                 return None
-            also = (
-                ()
-                if self._merges is None
-                else self._merges.with_write(key, record.last, run, retires=retires)
-            )
+            also = () if merges is None else merges.with_write(key, record.last, runs, retires=retires)
             if state is None and key not in self._doubted and not self._holder.may_lack():
                 return Write(None, also)
             # A late write, or a state that was left, is refused only while there is a record.
-            return Write(self._lease.fence.to_bytes(FENCE_BYTES, "big") + (state or b""), also)
+            return Write(fence_bytes(self._lease.fence) + (state or b""), also)
 
         try:
             return await record.write(self._lease, change)
@@ -147,7 +192,7 @@ class StatesByKey:
     async def _clear(self, items: list[KeyValue], head: int) -> None:
         for start in range(0, len(items), SAVED_AT_ONCE):
             some = {one.key[head:]: one.mod_revision for one in items[start : start + SAVED_AT_ONCE]}
-            writes = [self._write(key, self.record(key), None, based_on=some[key]) for key in some]
+            writes = [self._write(key, None, based_on=some[key]) for key in some]
             if any(
                 isinstance(one, Exception) for one in await asyncio.gather(*writes, return_exceptions=True)
             ):
@@ -184,8 +229,13 @@ class StatesByKey:
         if self._merges is None:
             return left
         doubt = None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
-        node = self._lease.site.node.name
-        return left._replace(run=activation.fence, node=node, base=state_in(record.last), doubt=doubt)
+        node, holds = (
+            self._lease.site.node.name,
+            [list(one) for one in self._merges.held.get(activation.key, ())],
+        )
+        return left._replace(
+            run=activation.fence, node=node, base=state_in(record.last), doubt=doubt, holds=holds
+        )
 
     def _leave_interrupted(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, None] | None:
         key = activation.key
@@ -193,25 +243,29 @@ class StatesByKey:
             activation.log.warning(f"{INTERRUPTED}; define reconcile() to merge them", activation)
             return None
         left = self._leave(activation, state_in(activation.record.last))
-        left = self._left[key] = left._replace(is_saved=True, interrupted=handed.outcome)
+        self._left[key] = left._replace(is_saved=True, interrupted=handed.outcome)
 
         async def pass_on() -> None:
             with suppress(ClaimLost, StoreError, TimeoutError):
                 async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
-                    await self._adopt_one(key, left, logging.INFO)
-                self._left.pop(key, None)
+                    await self._pass_on_interrupted(key)
 
         return pass_on() if self._lease.valid() else None
+
+    async def _pass_on_interrupted(self, key: bytes) -> None:
+        if (left := self._left.get(key)) is not None and left.interrupted and self._merges is not None:
+            await self._adopt_one(key, left, logging.INFO)
+            self._left.pop(key, None)
+            self._merges.deliver()
 
     async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
         try:
             async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
-                await self._write(activation.key, activation.record, data)
+                await self._save(activation.key, data)
         except (ClaimLost, StoreError, TimeoutError) as error:
             if activation.key in self._left:  # with what is in doubt now
                 self._left[activation.key] = self._leave(activation, data)
             return error
-        self._left.pop(activation.key, None)
         return None
 
     def collected(self) -> Handed | None:
@@ -233,9 +287,8 @@ class StatesByKey:
         async def save() -> None:
             if not self._shard.over:
                 await self._adopt(left, logging.INFO)  # a later owner may have saved them before
-                await self._holder.checkpoint(
-                    self._shard.site.encode_state({}, "states")
-                )  # or it is saved again
+                nothing = self._shard.site.encode_state({}, "states")
+                await self._holder.checkpoint(nothing)  # or the next owner adopts them again
 
         if not left or await self._lease.persist(save):
             self.cargo = None
@@ -262,9 +315,8 @@ class StatesByKey:
                 caller.fail(error)  # it is offered again
             else:
                 caller.reply(None)
-
-    def blocks(self, key: bytes) -> bool:
-        return key in self._adopting
+            if self._merges is not None:
+                self._merges.deliver()
 
     async def _adopt(self, left: dict[bytes, Left], level: int) -> None:
         """Save these states, some concurrently. Objects that run, but are unused, begin again with them."""
@@ -286,38 +338,47 @@ class StatesByKey:
                 raise errors[0]
 
     async def _adopt_one(self, key: bytes, left: Left, level: int) -> None:
-        shard, record, merges = self._shard, self.record(key), self._merges if left.run else None
+        shard, record, merges = self._shard, self._for_writing(key), self._merges if left.run else None
         if left.state is None and not shard.kind._quorate_hands_over:
             return  # left by a version that took the lack of `hand_over` for a deletion
-        if merges is not None and (merges.has(key, left.run) or merges.has_retired(key, left.fence)):
+        if merges is not None and merges.is_needless(key, left.run, left.fence):
             return
         if merges is None and record.doubt is None and left.state == state_in(record.last):
             return
+        # By whom the states were taken in that it holds, although its owner has not recorded that. 0: by nobody yet.
+        takers = {} if merges is None else {Held(*one): merges.taken_by(key, one[0]) for one in left.holds}
+        twice = {one: by for one, by in takers.items() if by is not None and not 0 < by <= left.fence}
+        runs = [run for run in (left.run, *[one.run for one in twice]) if run]
+        may_replace = key in self._adopting and left.interrupted is None and not any(twice.values())
         try:
-            may_replace = key in self._adopting and left.interrupted is None
-            if may_replace and await self._write(
-                key, record, left.state, run=left.run, based_on=left.revision
-            ):
+            if may_replace and await self._write(key, left.state, runs=runs, based_on=left.revision):
                 return
             if merges is not None:
-                landed = (
-                    left.doubt is not None
-                    and merges.last_revision(key, record.last, left.fence) > left.revision
+                await self._add_merge(merges, key, record, left, list(twice))
+            elif not left.is_saved:  # otherwise the later owner began with that state
+                text = (
+                    "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
                 )
-                state, base = left.interrupted or left.state, left.doubt or None if landed else left.base
-                if state != base:
-                    await merges.add(
-                        key, Parked(state, left.run, left.node, base, left.interrupted is not None)
-                    )
-                return
+                shard.log(key).log(level, text, shard.describe(key))
         except TooLarge as error:
-            shard.log(key).error(
-                "%s was left with a state that cannot be saved: %s", shard.describe(key), error
+            text = "%s was left with a state that cannot be saved: %s"
+            shard.log(key).error(text, shard.describe(key), error)
+
+    async def _add_merge(
+        self, merges: Merges, key: bytes, record: GuardedRecord, left: Left, twice: list[Held]
+    ) -> None:
+        """Have `reconcile` called with a state. Its base has to contain those that would count `twice`."""
+        landed = left.doubt is not None and merges.last_revision(key, record.last, left.fence) > left.revision
+        state, base = left.interrupted or left.state, (left.doubt or None) if landed else left.base
+        for one in twice:
+            if one.base != base:
+                self._shard.log(key).error(OVERLAP, self._shard.describe(key), left.node, state)
+                return
+            base = one.state
+        if state != base:
+            await merges.add(
+                key, record, left.fence, Parked(state, left.run, left.node, base, bool(left.interrupted))
             )
-            return
-        if not left.is_saved:  # otherwise the later owner began with that state
-            text = "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
-            shard.log(key).log(level, text, shard.describe(key))
 
 
 def _entries(cargo: Any) -> dict[bytes, Left]:

@@ -11,6 +11,7 @@
 | `alone`: a call outlasts     | the move is called off,     | the call is cancelled       | the same                    |
 |   the deadline of a move     | unless the node stops       |                             |                             |
 |   once it has handed over    | it stays until the commit   | it is saved and stopped     | the same                    |
+| `patience`: a deferred reply | fails in a move             | delays the move             | the same                    |
 """
 
 from quorate.registry.records.keys import holds_singletons, is_partition
@@ -22,7 +23,7 @@ from .rest import Patience
 from .shard import Policy
 from .solo import OneKey, WholeState
 
-_OF_MANY = Patience(2, 4, 1.25)  # they need longer to be at rest together
+_OF_MANY = Patience(2, 4, 1.25, deferred=True)  # they need longer to be at rest together
 
 SOLO = Policy(
     "singleton", OneKey, WholeState, alone=True, patience=Patience(0.1, 0.9, 1), retired_reason="removed"

@@ -7,7 +7,7 @@ from contextvars import Context
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from quorate.core import CalleeExited, sleep, timeout
+from quorate.core import CalleeExited, ProcessControl, sleep, timeout
 
 from .activation import Activation
 from .lease import Lease
@@ -35,11 +35,13 @@ class Doors(Protocol):
 class Patience(NamedTuple):
     """Calls of reentrant methods may never finish, for example those that wait for news. While only those are in progress, messages are
     held for `held_s` and let in for `open_s` seconds, by turns. The last message that has begun gets `last` times the lease's patience.
+    With `deferred`, calls whose reply was deferred count as reentrant ones.
     """
 
     held_s: float
     open_s: float
     last: float
+    deferred: bool = False
 
 
 class Rest:
@@ -58,12 +60,12 @@ class Rest:
 
         Jobs go on in between, unless the activations will stop in any case.
         """
-        doors, began, (held_s, open_s, _) = self._doors, self._clock.monotonic(), self._patience
+        doors, began, (held_s, open_s, *_) = self._doors, self._clock.monotonic(), self._patience
         if stops:
             doors.admit(jobs=False)
         while self._wanted() and await self._jobs_done(began):
             self._hold()
-            if await self._drained(held_s if self.reentrant_calls() else WAIT_S):
+            if await self._answered(held_s if self.reentrant_calls() else WAIT_S):
                 return True
             if self._is_late(began):
                 break
@@ -91,8 +93,7 @@ class Rest:
 
     async def break_off(self) -> bool:
         """Cancel the calls in progress. Returns False if they do not end in time."""
-        controls = [one.control for one in self._doors.members() if one.control is not None]
-        busy = [control for control in controls if not control.cell.at_rest()]
+        busy = [control for control in self._controls() if not control.cell.at_rest()]
         for control in busy:
             control.hold()
             control.set_gate(lambda: False)
@@ -104,11 +105,16 @@ class Rest:
                 control.set_gate(self._lease.valid)
 
     def reentrant_calls(self) -> bool:
-        return any(one.control is not None and one.control.reentrant_calls for one in self._doors.members())
+        return self._owes_replies() or any(control.reentrant_calls for control in self._controls())
+
+    def _owes_replies(self) -> bool:
+        return self._patience.deferred and any(control.cell.owed_answers() for control in self._controls())
+
+    def _controls(self) -> list[ProcessControl]:
+        return [one.control for one in self._doors.members() if one.control is not None]
 
     def _only_reentrant(self) -> bool:
-        controls = [one.control for one in self._doors.members() if one.control is not None]
-        return all(control.reentrant_calls or control.cell.at_rest() for control in controls)
+        return all(control.reentrant_calls or control.cell.at_rest() for control in self._controls())
 
     def _hold(self) -> float:
         self._doors.admit(messages=False)
@@ -166,13 +172,20 @@ class Rest:
                 return False
         return True
 
+    async def _answered(self, limit_s: float) -> bool:
+        """Wait until no call is in progress."""
+        until = self._clock.monotonic() + limit_s
+        while self._owes_replies() and self._wanted() and self._clock.monotonic() < until:
+            await sleep(self._clock, LOOK_S)
+        return await self._drained(until - self._clock.monotonic()) and not self._owes_replies()
+
     async def _drained(self, limit_s: float, *, concurrent: bool = False) -> bool:
         """Wait until no message is in progress. With `concurrent`, reentrant calls may be."""
         until, exceptions = self._clock.monotonic() + limit_s, -1
         while exceptions != self._doors.exceptions:
             exceptions = self._doors.exceptions
-            for control in [one.control for one in self._doors.members()]:
-                if control is not None and not control.cell.at_rest():
+            for control in self._controls():
+                if not control.cell.at_rest():
                     left_s = max(0.0, until - self._clock.monotonic())
                     with suppress(CalleeExited):
                         if not await control.drained(self._clock, left_s, concurrent=concurrent):

@@ -142,6 +142,7 @@ class Shard:
         self._on_end: Callable[[], object] | None = on_end
         self._numbers = 0
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
+        self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
         self._quiescing = self._jobs_held = False
         self._change: asyncio.Future[None] | None = None
         self._stored: Owned | None = None
@@ -255,6 +256,8 @@ class Shard:
         for control in [one.control for one in self.active.values() if one.control is not None]:
             with suppress(CalleeExited):
                 await control.terminate(reason)
+            if control.dependents is not None:
+                control.dependents.end()
 
     async def finish(self, reason: object) -> None:
         """End the shard when its jobs and the messages in progress are done, or have taken too long. No state is kept."""
@@ -352,8 +355,8 @@ class Shard:
         else:
             self.keys.called(key, one)
             one.accept(message)
-        if request.chain and self._quiescing and not self.is_open:
-            self._steer()
+        if request.chain:
+            self.steer()
 
     def _has_room(self, message: Message) -> bool:
         """Count a message that has to wait, or refuse it. A key that is about to start takes all, because a move may bring a whole mailbox."""
@@ -373,8 +376,7 @@ class Shard:
 
     def answered(self, message: Message) -> None:
         self._chained.pop(message, None)
-        if self._quiescing and not self.is_open:
-            self._steer()
+        self.steer()
 
     def refuse(self, key: bytes, error: Callable[[], Exception], chosen: Callable[[Message], bool]) -> int:
         """Fail the chosen ones of the messages that wait for a key. Returns their number."""
@@ -407,39 +409,51 @@ class Shard:
                 one.release_jobs()
         if messages is not None:
             self.is_open = messages
-        self._steer()
+        for one in list(self.active.values()):
+            self._admit(one, self._let_in.get(one.key) if self._quiescing else None)
+        self.steer()
         if messages:
             self.settle_all()
 
-    def _steer(self) -> None:
-        """Hold or release the activations. While the shard quiesces, a call for which one of them waits is let in."""
-        awaited = self._awaited() if self._quiescing and not self.is_open else {}
+    def _admit(self, one: Activation, calls: list[Message] | None = None) -> None:
+        """Hold or release an activation. These `calls` are let in either way."""
+        if one.stage is not Stage.RUNNING:
+            return
+        if self.is_open:
+            one.release()
+        elif calls:
+            one.release(partial(_precedes_any, calls))
+        else:
+            one.hold()
+        if self._jobs_held:
+            one.hold_jobs()
+
+    def steer(self) -> None:
+        """While the shard quiesces, let in the calls for which one of its activations waits."""
+        if self.is_open or not self._quiescing:
+            return
+        before, awaited = self._let_in, self._awaited()
+        self._let_in = awaited
         self.exceptions += any(key not in self.active or _is_held(self.active[key]) for key in awaited)
-        for one in [one for one in self.active.values() if one.stage is Stage.RUNNING]:
-            if self.is_open:
-                one.release()
-            elif calls := awaited.get(one.key):
-                one.release(partial(_precedes_any, calls))
-            else:
-                one.hold()
-            if self._jobs_held:
-                one.hold_jobs()
-        for key in awaited:
-            if key not in self.active and self.may_start(key):
+        for key in before | awaited:
+            if key in self.active:
+                self._admit(self.active[key], awaited.get(key))
+            elif key in awaited and self.may_start(key):
                 self.keys.settle(key)
 
     def _awaited(self) -> dict[bytes, list[Message]]:
         """By key: the calls for which an activation of this shard waits."""
         awaited: dict[bytes, list[Message]] = {}
-        controls = {one.control.pid: one.control for one in self.active.values() if one.control is not None}
         for call in self._chained:
-            own = self.pid_of(call.key)
-            if any(
-                pid in controls and (pid != own or controls[pid].reentrant_calls)
-                for pid in call.request.chain
-            ):
+            callers = filter(None, map(self._activation_of, call.request.chain))
+            if any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in callers):
                 awaited.setdefault(call.key, []).append(call)
         return awaited
+
+    def _activation_of(self, pid: Pid) -> Activation | None:
+        server = getattr(self.site.kernel.find(pid), "server", None)
+        one = server._quorate_keeper if isinstance(server, Singleton) else None
+        return one if isinstance(one, Activation) and one.shard is self else None
 
     # For the keys and the activations
 
@@ -455,8 +469,7 @@ class Shard:
         """`settle` the keys for which messages wait."""
         if self.waiting:
             self.site.starts.add(self.settle, list(self.waiting))
-        if self._quiescing and not self.is_open:
-            self._steer()
+        self.steer()
 
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
@@ -468,10 +481,9 @@ class Shard:
     def began(self, one: Activation) -> None:
         self.states.began(one)
         self.keys.began(one)
-        if self.is_open and not self._jobs_held:
-            one.release()
-        else:
-            self._steer()
+        self._admit(one)
+        if self._quiescing:
+            self.steer()
         if self._change is not None:
             self._changed()
 
@@ -480,8 +492,7 @@ class Shard:
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
         self.keys.gone(one)
-        if self._quiescing and not self.is_open:
-            self._steer()
+        self.steer()
         self._changed()
 
     def stop(self, one: Activation, steps: Coroutine[Any, Any, object]) -> None:

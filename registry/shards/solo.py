@@ -84,7 +84,7 @@ class WholeState:
                 self._saving = None
             raise
         self._saving = None  # the caller continues in this very step, or never if the gate has closed
-        if self.cargo is not None:  # it is taking its state back
+        if self.cargo is not None:  # in `terminate`, or while it takes its state back
             self.cargo = self.cargo._replace(outcome=data)
 
     def put_away(self, activation: Activation, handed: Handed) -> None:

@@ -519,13 +519,14 @@ class ShardOwner:
     # -- 5: the store decides ----------------------------------------------------------------------------------
 
     async def _commit(self, effect: o.Commit, tenure: Tenure) -> None:
-        self._to_keep = None
+        """If `terminate` makes a checkpoint, the commit names no attempt, so the target ignores the cargo that it has."""
+        self._to_keep, sent = None, _cargo_of(tenure)
         await tenure.shard.terminate(MOVED)
         try:
             if len(data := _cargo_of(tenure)) > CHECKPOINT_BYTES:
                 await self._write_large(tenure, data)
             own, revision = await self._host.transactions.commit(
-                tenure, data, effect.target, effect.target_session, effect.attempt
+                tenure, data, effect.target, effect.target_session, effect.attempt if data is sent else 0
             )
         except StoreError as error:
             text = "the move of the singleton %r to %s failed, or is not confirmed: %s"

@@ -30,7 +30,12 @@ class Listens(Probe):
 
     def answer_later(self):
         self.hear("later")
-        return self.caller().later()
+        self.waiting = self.caller()
+        return self.waiting.later()
+
+    def answer(self):
+        if hasattr(self, "waiting"):
+            self.waiting.reply("answer")
 
     async def write(self):
         self.hear("write")
@@ -109,6 +114,17 @@ async def test_a_call_that_would_have_been_answered_later_is_not_run_again_by_th
     await stage.until_on(SECOND)
     await stage.tell("read")
     assert heard(stage) == stage.all_are(["later"])
+
+
+@on_stage(Listens)
+async def test_a_partition_moves_after_a_deferred_reply_and_a_singleton_does_not_wait(stage):
+    calls = asyncio.ensure_future(stage.ask("answer_later"))
+    await stage.sim.run_for(0.1)
+    await stage.pin(SECOND)
+    await stage.sim.run_for(1)
+    await stage.tell("answer")
+    assert await calls == stage.by_kind(singleton=quorate.CalleeExited, partitioned="answer", entity="answer")
+    await stage.until_on(SECOND)
 
 
 @on_stage(Listens)

@@ -8,7 +8,8 @@ import pytest
 import quorate
 from quorate.jepsen_like import simulate
 
-from .stage import CLIENT, FIRST, KINDS, SECOND, staged, subject_of
+from .probes import Probe
+from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage, staged, subject_of
 
 
 class Hook(quorate.Singleton):
@@ -147,6 +148,25 @@ def test_the_next_owner_starts_after_terminate_has_ended_or_its_time_is_over(eve
         assert min(totals) > 1
 
     play(story)
+
+
+class SavesInTerminate(Probe):
+    async def terminate(self, reason):
+        if self.words == ["a"]:
+            await self.save("last")
+
+
+class SavesOnlyInTerminate(SavesInTerminate):
+    hand_over = quorate.Singleton.hand_over
+
+
+@pytest.mark.parametrize("event", [move, sigterm, stop_without_a_move])
+@on_stage(SavesInTerminate, SavesOnlyInTerminate)
+async def test_the_next_owner_starts_from_a_checkpoint_in_terminate(stage, event):
+    await stage.tell("note", "a")
+    await event(stage)
+    await stage.until_on(SECOND)
+    assert await stage.ask("read") == stage.all_are(["a", "last"])
 
 
 def test_a_move_that_fails_after_terminate_starts_the_singleton_again_with_its_state():

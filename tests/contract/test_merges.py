@@ -1,0 +1,143 @@
+"""A parked state counts once, whatever happens while it is taken in."""
+
+import asyncio
+
+import pytest
+
+from quorate.registry.records.keys import ENTITIES
+from tests.registry.support import next_write
+
+from .probes import Probe
+from .stage import FIRST, SECOND, on_stage
+
+
+class Merges(Probe):
+    """Adds the words that a parked state has beyond its base."""
+
+    async def reconcile(self, parked):
+        self.world.offered[self.name].append(parked.state)
+        self.words += [word for word in parked.state if word not in (parked.base or [])]
+        await self._merged()
+
+    async def _merged(self):
+        await self._commit()
+
+    async def close_after(self, wait_s):
+        await asyncio.sleep(wait_s)
+        await self.retire()
+
+
+class MergesInMemory(Merges):
+    async def _merged(self):
+        pass
+
+
+async def park(stage):
+    """The first worker is cut off with the unsaved word "parked"."""
+    await stage.tell("save", "a")
+    await stage.tell("note", "parked")
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.sim.run_for(1)
+
+
+async def words(stage):
+    return {key: sorted(some) for key, some in (await stage.ask("read")).items()}
+
+
+def only(stage, key):
+    """Leave the other subjects unused, because writes of several may share a transaction."""
+    stage.subjects = [one for one in stage.subjects if one.key == key]
+
+
+async def cut_off_in_the_merge(stage, key, *, lands):
+    """The second worker is cut off when it writes that it has merged the state. Then it comes back."""
+
+    async def cut():
+        stage.sim.isolate(SECOND)
+        await asyncio.sleep(15)
+
+    write = next_write(
+        stage.sim.node(SECOND).store,
+        b"s",
+        "is unconfirmed" if lands else "is lost",
+        only=lambda put: key in stage.world.offered and key.encode() in put.key,
+        **{"after" if lands else "before": cut},
+    )
+    await stage.pin(SECOND)
+    stage.sim.heal()
+    await stage.until(lambda: write.count)
+    await stage.until_on(FIRST)
+    await stage.sim.run_for(15)
+    stage.sim.heal()
+    await stage.sim.run_for(10)
+
+
+@pytest.mark.parametrize("lands", [False, True], ids=["lost", "unconfirmed"])
+@pytest.mark.parametrize(
+    "key", ["singleton/Merges", "partitioned/Merges", "entity/Merges", "entity/MergesInMemory"]
+)
+@on_stage(Merges, MergesInMemory)
+async def test_an_owner_that_is_cut_off_in_a_merge_does_not_double_the_state(stage, key, lands):
+    only(stage, key)
+    await park(stage)
+    await stage.tell("note", "second")
+    await cut_off_in_the_merge(stage, key, lands=lands)
+    assert await words(stage) == {key: ["a", "parked", "second"]}
+
+
+@on_stage(Merges)
+async def test_a_state_whose_share_in_a_merge_is_unknown_is_logged_and_not_merged(stage, caplog):
+    only(stage, key := "entity/Merges")
+    await park(stage)
+    await stage.tell("save", "saved")
+    await stage.tell("note", "unsaved")
+    await cut_off_in_the_merge(stage, key, lands=False)
+    assert await words(stage) == {key: ["a", "parked", "saved"]}
+    assert any("cannot be merged" in text and "unsaved" in text for text in caplog.messages)
+
+
+@pytest.mark.parametrize("key", ["partitioned/Merges", "entity/Merges", "entity/Probe"])
+@on_stage(Probe, Merges)
+async def test_an_object_does_not_start_while_its_adoption_is_in_doubt(stage, key):
+    only(stage, key)
+    await park(stage)
+    await stage.pin(SECOND)
+    write = next_write(stage.sim.node(SECOND).store, ENTITIES, "is lost")
+    stage.sim.heal()
+    await stage.until(lambda: write.count)
+    await stage.tell("note", "b")
+    await stage.sim.start(SECOND, write.arrive())
+    await stage.sim.run_for(8)
+    assert await words(stage) == {key: ["a", "b", "parked"]}
+
+
+@on_stage(Merges)
+async def test_an_object_that_retires_does_not_get_the_state_that_waits_in_its_mailbox(stage):
+    await park(stage)
+    await stage.pin(SECOND)
+    closing = asyncio.ensure_future(stage.tell("close_after", 10))
+    await stage.sim.run_for(1)
+    stage.sim.heal()
+    await stage.sim.run_for(8)
+    await stage.ask("read")  # waits behind the state, and starts a new entity
+    await closing
+    await stage.sim.run_for(8)
+    assert await words(stage) == stage.all_are([])
+
+
+@on_stage(Merges)
+async def test_half_a_message_reaches_reconcile_although_the_store_refused_it_at_a_pause(stage):
+    only(stage, key := "partitioned/Merges")
+    await stage.tell("save", "a")
+    call = asyncio.ensure_future(stage.ask("save_slowly", "half", 1000))
+    await stage.sim.run_for(1)
+    write = next_write(stage.sim.node(FIRST).store, ENTITIES, "fails")
+    await stage.steer("pause")
+    await call
+    await stage.until(lambda: write.count)
+    await stage.steer("resume")
+    await stage.tell("note", "b")
+    await stage.pin(SECOND)
+    await stage.until_on(SECOND)
+    assert await words(stage) == {key: ["a", "b", "half"]}
