@@ -114,15 +114,17 @@ class Fanout:
         receiver.next_number = group.next_number
         known = group.by_serial.setdefault(receiver.cell.pid.serial, receiver)
         known.backlog, known.when_behind = receiver.backlog, receiver.when_behind
-        known.method = receiver.method or known.method
         group.receivers = ()
+
+    def cast_to(self, key: bytes, member: Pid, method: str) -> None:
+        """Cast a member's messages to this method from now on."""
+        self._groups[key].by_serial[member.serial].method = method
 
     def publish(self, key: bytes, message: object, exclude: Pid | None) -> int:
         """See `Groups.publish`."""
         count = 0
         for rows, send in self._senders(key, message, exclude):
-            sent = send()
-            if sent is None:
+            if (sent := send()) is None:
                 self._drop(rows, key)
             count += sent or 0
         return count
@@ -156,16 +158,13 @@ class Fanout:
             count = len(members) - (serial in members)
             if not count:
                 return 0
+            if rows is own:
+                return count if self._queue(key, message, 0, serial) else None
             try:
-                sent = (
-                    self._queue(key, message, 0, serial)
-                    if rows is own
-                    else self._send(rows.node, key, data, serial)
-                )
+                return count if self._send(rows.node, key, data, serial) else None
             except TooLarge:  # for this link; other nodes may have got it
                 self._drop(rows, key, "it is too large for the link")
                 return 0
-            return count if sent else None
 
         return [(rows, partial(send, rows)) for rows in origins]
 
@@ -255,17 +254,13 @@ class Fanout:
     # See `Listener`
 
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
-        if origin is self._replicator.own:
-            for row in rows:
-                if not origin.has(row):
-                    self._remove(row)
+        for row in rows if origin is self._replicator.own else ():
+            if not origin.has(row):
+                group = self._groups[row.key]
+                group.by_serial.pop(row.pid.serial).left = True
+                group.receivers = ()
+                if not group.by_serial:
+                    del self._groups[row.key]
 
     def visibility_changed(self, origin: Rows) -> None:
         pass
-
-    def _remove(self, row: Row) -> None:
-        group = self._groups[row.key]
-        group.by_serial.pop(row.pid.serial).left = True
-        group.receivers = ()
-        if not group.by_serial:
-            del self._groups[row.key]

@@ -126,24 +126,13 @@ class Groups:
 
         Raises `NotLocal` (not a live process of this node), `EncodeError`, `TooLarge` (over 16 KiB of metadata), `ConfigError`.
         """
-        self._join(group, process, metadata, backlog, when_behind)
-
-    def _join(
-        self,
-        group: Group,
-        process: Ref[Any] | Pid,
-        metadata: object,
-        backlog: int,
-        when_behind: WhenBehind,
-        method: str = "",
-    ) -> None:
         if backlog < 1:
             raise ConfigError(f"backlog must be 1 or more, not {backlog}")
         if when_behind not in ("drop", "exit"):
             raise ConfigError(f"when_behind must be one of {get_args(WhenBehind)}, not {when_behind!r:.100}")
         cell = local_cell(self._kernel, process)
         key, data = self._key(group), self._replicator.encode_metadata(metadata)
-        self._fanout.add(key, Receiver(cell, _term(group), backlog, when_behind, method))
+        self._fanout.add(key, Receiver(cell, _term(group), backlog, when_behind))
         row = self._own_row(key, cell.pid)
         if row is None:
             self._replicator.add(key, cell.pid, data)
@@ -236,8 +225,10 @@ class Groups:
     ) -> Subscriber[T] | None:
         """Like `join`, but typed. With a `server`, each message is cast to its `method`. Without, returns a `Subscriber`."""
         if server is None:
-            return Subscriber(self._node, lambda pid: self._join(topic, pid, metadata, backlog, "drop"))
-        self._join(topic, server, metadata, backlog, "drop", method_name(method))
+            return Subscriber(self._node, partial(self.join, topic, metadata=metadata, backlog=backlog))
+        name, pid = method_name(method), local_cell(self._kernel, server).pid
+        self.join(topic, pid, metadata=metadata, backlog=backlog)
+        self._fanout.cast_to(self._key(topic), pid, name)
         return None
 
     @overload

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, Protocol
 
-from quorate.consensus import Event, Store, StoreError, StoreStopped, Watch
+from quorate.consensus import Event, KeyValue, Store, StoreError, StoreStopped, Watch
 from quorate.core import (
     BackgroundTasks,
     Backlog,
@@ -124,7 +124,7 @@ class Replicator:
         """Follow all other nodes from now on."""
         if self._members is None and not self._closed:
             self._members = self._store.watch(MEMBERS, self._members_changed)
-            self._follow_members(item.key for item in self._store.peek_range(MEMBERS).value)
+            self._follow_members(self._store.peek_range(MEMBERS).value)
             for name in (*self._node.nodes(), *self._contacts):
                 self._follow(name)
 
@@ -244,11 +244,11 @@ class Replicator:
     # Following other nodes
 
     def _members_changed(self, events: Sequence[Event]) -> None:
-        self._follow_members(event.key for event in events if event.now is not None)
+        self._follow_members(event.now for event in events if event.now is not None)
 
-    def _follow_members(self, keys: Iterable[bytes]) -> None:
-        for key in keys:
-            self._follow(key[len(MEMBERS) :].decode(errors="replace"))
+    def _follow_members(self, members: Iterable[KeyValue]) -> None:
+        for member in members:
+            self._follow(member.key[len(MEMBERS) :].decode(errors="replace"))
 
     def _link_changed(self, event: NodeUp | NodeLost) -> None:
         if isinstance(event, NodeLost):
@@ -360,14 +360,10 @@ class Replicator:
         self.use()
         if not self.refreshed:
             await self._read_members(PATIENCE_S)
-        await self._sync(
-            [
-                peer
-                for peer in self._peers.values()
-                if not peer.late and (not peer.failures or self._node.is_linked(peer.name))
-            ],
-            PATIENCE_S,
-        )
+        reachable = [
+            peer for peer in self._peers.values() if not peer.failures or self._node.is_linked(peer.name)
+        ]
+        await self._sync([peer for peer in reachable if not peer.late], PATIENCE_S)
 
     async def sync(self, timeout_s: float | None) -> list[str]:
         """Wait until all earlier changes on other nodes are visible here. Returns the nodes for which that has failed."""
@@ -391,9 +387,7 @@ class Replicator:
         self._knows_members = self._knows_members or self._store.age_s() < math.inf
         if not self._knows_members:
             with suppress(StoreError):
-                self._follow_members(
-                    item.key for item in await self._store.range(MEMBERS, timeout_s=timeout_s)
-                )
+                self._follow_members(await self._store.range(MEMBERS, timeout_s=timeout_s))
                 self._knows_members = True
 
     async def _sync(self, peers: list[_Peer], timeout_s: float | None) -> list[_Peer]:
