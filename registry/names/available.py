@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
 from itertools import chain
-from operator import itemgetter
+from operator import attrgetter
 
 from quorate.core import (
     BackgroundTasks,
@@ -77,32 +77,30 @@ class AvailableNames:
     async def lookup(self, key: bytes, timeout_s: float | None = None) -> Entry | None:
         if self.peek_owner(key) is None:
             await self._replicator.refresh()
-        return self.living(self._first(key, self._replicator.visible))
+        return self.living(self._first(key))
 
     def peek_owner(self, key: bytes) -> Pid | None:
         self._replicator.use()
-        row = self._first(key, self._replicator.visible)
+        row = self._first(key)
         return None if row is None else row.pid
 
     async def snapshot(self, prefix: bytes, timeout_s: float | None = None) -> Snapshot:
         await self._replicator.refresh()
         return self._all(prefix), self._revision
 
-    def peek_all(self, prefix: bytes) -> list[Entry]:
+    def peek_all(self, prefix: bytes) -> Iterable[Row]:
         self._replicator.use()
-        return [self.entry(row) for _, row in self._all(prefix) if row is not None]
+        return (row for _, row in self._all(prefix) if row is not None)
 
-    async def page(
-        self, prefix: bytes, after: bytes, limit: int, timeout_s: float | None
-    ) -> list[tuple[bytes, Row]]:
+    async def page(self, prefix: bytes, after: bytes, limit: int, timeout_s: float | None) -> list[Row]:
         """The first `limit` owners whose keys are greater than `after`. The rows are not sorted, so this examines all."""
         await self._replicator.refresh()
-        found: list[tuple[bytes, Row]] = []
+        found: list[Row] = []
         async for some in slices(self._all(prefix), SLICE):
-            found += [(key, row) for key, row in some if row is not None and key > after]
+            found += [row for key, row in some if row is not None and key > after]
             if len(found) > 2 * limit:
-                found = heapq.nsmallest(limit, found, key=itemgetter(0))
-        return sorted(found, key=itemgetter(0))[:limit]
+                found = heapq.nsmallest(limit, found, key=attrgetter("key"))
+        return sorted(found, key=attrgetter("key"))[:limit]
 
     def living(self, row: Row | None) -> Entry | None:
         return None if row is None or self._kernel.has_ended(row.pid) else self.entry(row)
@@ -111,9 +109,9 @@ class AvailableNames:
         metadata = self._replicator.metadata_of(row)
         return Entry(decode_name(row.key[len(NAMES) :]), row.pid, 0, metadata, 0, 0, row.version, "available")
 
-    def _first(self, key: bytes, origins: Iterable[Rows]) -> Row | None:
+    def _first(self, key: bytes, origins: Sequence[Rows] = ()) -> Row | None:
         first = None
-        for rows in origins:
+        for rows in origins or self._replicator.visible:
             row = rows.names.get(key)
             if (
                 row is not None
@@ -135,11 +133,11 @@ class AvailableNames:
     # Writing
 
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
-        owner = self._first(key, self._replicator.visible)
+        owner = self._first(key)
         if not self._replicator.refreshed or (owner is not None and owner.pid.node != self._own.node):
             await self._replicator.refresh()  # this node may be new, or the owner may have given the name up
             local_cell(self._kernel, asked.pid)
-            owner = self._first(key, self._replicator.visible)
+            owner = self._first(key)
         return self._register(key, asked, owner)
 
     def _register(self, key: bytes, asked: RegistrationRequest, owner: Row | None) -> Claim:
@@ -170,7 +168,7 @@ class AvailableNames:
         for key, asked in wanted:
             try:
                 local_cell(self._kernel, asked.pid)
-                free = self._first(key, self._replicator.visible) is None
+                free = self._first(key) is None
                 results.append(self._register(key, asked, None) if free else None)
             except QuorateError as error:
                 results.append(error)
@@ -235,7 +233,7 @@ class AvailableNames:
                 self._end(self._held.pop(key).claim)
             if self.watchers:
                 self._revision += 1
-                self.watchers.changed(key, self._first(key, self._replicator.visible), self._revision)
+                self.watchers.changed(key, self._first(key), self._revision)
 
     def visibility_changed(self, origin: Rows) -> None:
         if origin.names:
@@ -258,7 +256,7 @@ class AvailableNames:
         winner = next((rival for rival in rivals if mine.full_id in rival.beats), None)
         if winner is None:
             undecided = [rival for rival in rivals if rival.full_id not in mine.beats]
-            if not undecided or self._first(key, self._replicator.visible) is not mine:
+            if not undecided or self._first(key) is not mine:
                 return
             winner = self._choose(self._held[key].asked, mine, undecided)
             if self._own.names.get(key) is not mine:  # changed by the user's function
@@ -311,7 +309,7 @@ class AvailableNames:
         try:
             while not self._kernel.has_ended(pid):
                 async with self._merges:
-                    owner = self._first(key, self._replicator.visible)
+                    owner = self._first(key)
                     if owner is None and not held.claim.ended and not self._kernel.has_ended(pid):
                         held.claim.leaving = False
                         self._add(key, held, metadata)

@@ -9,7 +9,7 @@ Nothing is kept for a name, except the casts that wait for its owner.
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
@@ -89,11 +89,11 @@ class NameRef(Ref[S_co]):
         async def call(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
             repeats = REPEATS if getattr(method, "_quorate_idempotent", False) else 0
-            call = self.address, method_name(method), args, kwargs, self._timeout_s, repeats
+            request = Request(method_name(method), args, kwargs, None)
             if self._kernel.tracer is None:
-                return await self._router.call(*call)
-            with self._kernel.tracer.call(method_name(method), self) as trace:
-                return await self._router.call(*call, trace)
+                return await self._router.call(self.address, request, self._timeout_s, repeats)
+            with self._kernel.tracer.call(request.method, self) as request.trace:
+                return await self._router.call(self.address, request, self._timeout_s, repeats)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
@@ -187,16 +187,7 @@ class NameRouter:
 
     # Calls
 
-    async def call(
-        self,
-        address: Address,
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: Mapping[str, Any],
-        timeout_s: float | None,
-        repeats: int,
-        trace: str | None = None,
-    ) -> Any:
+    async def call(self, address: Address, request: Request, timeout_s: float | None, repeats: int) -> Any:
         """Call the owner. After an unknown outcome, the call is made again up to `repeats` times."""
         left_s, began = timeout_s, self._clock.monotonic()
         owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
@@ -212,11 +203,11 @@ class NameRouter:
                 if owner is None or (left_s is not None and left_s <= 0):
                     raise unknown or self._no_owner(address, timeout_s, refusal)
             try:
-                return await self._ask(address, owner, method, args, kwargs, left_s, trace)
+                return await self._ask(address, owner, request, left_s)
             except (NoProcess, NotConnected) as error:
                 refusal = error
             except (NodeDown, CalleeExited, CallTimeout) as error:
-                unknown = _unknown(address, method, error)
+                unknown = _unknown(address, request.method, error)
                 if not repeats or isinstance(error, CallTimeout):
                     raise unknown from error
                 repeats -= 1
@@ -226,30 +217,20 @@ class NameRouter:
                 raise unknown from error  # an earlier attempt may have had an effect
             owner, tried = None, owner
 
-    async def _ask(
-        self,
-        address: Address,
-        owner: Pid,
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: Mapping[str, Any],
-        timeout_s: float | None,
-        trace: str | None,
-    ) -> Any:
+    def _ask(self, address: Address, owner: Pid, request: Request, timeout_s: float | None) -> Awaitable[Any]:
+        method, args, kwargs = request.method, request.args, request.kwargs
         if owner.node == self.kernel.name:
-            if trace:
-                return await self.kernel.ask(
-                    self._owner_here(address), method, args, kwargs, timeout_s, trace
-                )
-            return await self.kernel.call(self._owner_here(address), method, args, kwargs, timeout_s)
+            pid = self._owner_here(address)
+            if request.trace:
+                return self.kernel.ask(pid, method, args, kwargs, timeout_s, request.trace)
+            return self.kernel.call(pid, method, args, kwargs, timeout_s)
         # If the call waited for the link, a timeout could not tell whether it has been sent.
         if not self._node.is_linked(owner.node):
             self._node.lowlevel.reaches(owner.node, owner.creation)
             why = self._node.lowlevel.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")
-        return await self.kernel.ask(
-            node_itself(owner.node), DELIVER, (*address, method, 0, *args), kwargs, timeout_s, trace
-        )
+        fields = (*address, method, 0, *args)
+        return self.kernel.ask(node_itself(owner.node), DELIVER, fields, kwargs, timeout_s, request.trace)
 
     async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
         """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another, or a link."""
@@ -273,11 +254,8 @@ class NameRouter:
         names = self.scopes[scope]
         if isinstance(refusal, NotConnected) and names.peek_owner(key) is not None:
             return NotConnected(f"the owner of {_shown(address)} cannot be reached: {refusal}")
-        why = (
-            f"{self.kernel.name} has stopped"
-            if timeout_s is None or names.watchers.closed
-            else f"{timeout_s:g} s are over"
-        )
+        stopped = timeout_s is None or names.watchers.closed
+        why = f"{self.kernel.name} has stopped" if stopped else f"{timeout_s:g} s are over"
         return NoProcess(f"no owner of {_shown(address)} was found, and {why}; nothing happened")
 
     def _owner_here(self, address: Address) -> Pid:
@@ -357,7 +335,7 @@ class NameRouter:
                 owner = self.scopes[address[0]].peek_owner(address[1])
                 if owner is None and isinstance(first := held[0], _HeldCast):
                     with suppress(TimeoutError, StoreError):
-                        async with timeout(self._clock, max(0.0, first.deadline - self._clock.monotonic())):
+                        async with timeout(self._clock, first.deadline - self._clock.monotonic()):
                             owner = (await self.wait_for(address)).pid
                 progress = self._send_some(address, held, owner)
                 if held:

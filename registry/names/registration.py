@@ -68,13 +68,6 @@ class RegistrationRequest:
     merge: Callable[[], Awaitable[object]] | None = None
 
 
-def checked_on_lost(on_lost: OnLost) -> OnLost:
-    """Raises `ConfigError` if `on_lost` is not one of the choices."""
-    if on_lost not in ("exit", "notify", "regain") and not callable(on_lost):
-        raise ConfigError(f"on_lost must be 'exit', 'notify', 'regain' or a function, not {on_lost!r:.100}")
-    return on_lost
-
-
 def scope_of(name: object, scope: Scope | None) -> Scope:
     """The scope that a call is for: the one given, or that of a typed name. Raises `ConfigError`."""
     if isinstance(name, Name):
@@ -161,7 +154,7 @@ class Doubts(Generic[T]):
         self._by_key.setdefault(key, {})[doubt.attempt] = doubt
 
     def settle(self, key: bytes, attempt: int) -> Doubt[T] | None:
-        """This attempt was carried out. Returns its doubt, if there was one."""
+        """This attempt was carried out, or never will be. Returns its doubt, if there was one."""
         doubts = self._by_key.get(key, {})
         doubt = doubts.pop(attempt, None)
         if doubt is not None and not doubts:
@@ -176,8 +169,6 @@ class Doubts(Generic[T]):
     def session_ended(self, session: int) -> None:
         """Registrations under this session can no longer be carried out."""
         for key, doubts in list(self._by_key.items()):
-            kept = {attempt: doubt for attempt, doubt in doubts.items() if doubt.session != session}
-            if kept:
-                self._by_key[key] = kept
-            else:
-                del self._by_key[key]
+            for doubt in list(doubts.values()):
+                if doubt.session == session:
+                    self.settle(key, doubt.attempt)

@@ -11,6 +11,7 @@ import asyncio
 import inspect
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
@@ -40,18 +41,7 @@ from .available import AvailableNames
 from .bulk import BulkRegistration, Prepared
 from .claim import Claim
 from .name_ref import Address, NameRef, NameRouter, Names
-from .registration import (
-    Entry,
-    Name,
-    OnLost,
-    RegistrationRequest,
-    Resolver,
-    Scope,
-    checked_on_lost,
-    key_of,
-    scope_of,
-    term_of,
-)
+from .registration import Entry, Name, OnLost, RegistrationRequest, Resolver, Scope, key_of, scope_of, term_of
 from .strong import RETRY_S, StrongNames
 
 S = TypeVar("S", bound=GenServer)
@@ -169,12 +159,8 @@ class Registry:
         the name now; call again to find out), `ClaimLost` (won and lost immediately), `EncodeError`,
         `TooLarge`, `ConfigError`.
         """
-        address = scope, key = self._address(name, scope)
-        if resolve_conflict is not None or merge is not None:
-            _check_functions(resolve_conflict, merge)
-        asked = self._request(
-            name, address, process, metadata, checked_on_lost(on_lost), resolve_conflict, merge
-        )
+        _check_options(on_lost, resolve_conflict, merge)
+        (scope, key), asked = self._request(name, scope, process, metadata, on_lost, resolve_conflict, merge)
         names = self._scopes[scope]
         if not wait:
             return await names.register(key, asked, timeout_s)
@@ -192,22 +178,20 @@ class Registry:
     def _request(
         self,
         name: object,
-        address: Address,
+        scope: Scope | None,
         process: Ref[Any] | Pid,
         metadata: object,
         on_lost: OnLost,
         resolve_conflict: Resolver | None,
         merge: Merge | None,
-    ) -> RegistrationRequest:
-        pid = local_cell(self._kernel, process).pid
-        if resolve_conflict is None and merge is None:
-            return RegistrationRequest(term_of(name), pid, metadata, on_lost)
-        if address[0] == "strong":
+    ) -> tuple[Address, RegistrationRequest]:
+        address, pid = self._address(name, scope), local_cell(self._kernel, process).pid
+        if address[0] == "strong" and (resolve_conflict is not None or merge is not None):
             raise ConfigError(
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'
             )
         bound = None if merge is None else partial(merge, Ref(self._kernel, pid), self._router.ref(address))
-        return RegistrationRequest(term_of(name), pid, metadata, on_lost, resolve_conflict, bound)
+        return address, RegistrationRequest(term_of(name), pid, metadata, on_lost, resolve_conflict, bound)
 
     async def register_or_get(
         self, name: object, process: Ref[S], **options: Unpack[Options]
@@ -245,15 +229,13 @@ class Registry:
             if not isinstance(name, Name):
                 raise ConfigError(f"{name!r} is not a typed Name, so pass a function that starts its process")
             start = partial(self._node.start, name.kind)
-        address = self._address(name, options.get("scope"))
-        while True:
-            owner = await self.whereis(name, scope=address[0], timeout_s=options.get("timeout_s"))
-            if owner is None and address not in self._starting:
-                owner = self.peek(name, scope=address[0]).value  # another caller may have finished meanwhile
+        address = scope, _ = self._address(name, options.get("scope"))
+        while (owner := await self.whereis(name, scope=scope, timeout_s=options.get("timeout_s"))) is None:
+            if address not in self._starting:
+                owner = self.peek(name, scope=scope).value  # another caller may have finished meanwhile
                 return owner or await self._start(name, address, start, options)
-            if owner is not None:
-                return owner
             await self._starting[address].wait()
+        return owner
 
     async def _start(
         self, name: object, address: Address, start: Callable[[], Awaitable[Ref[Any]]], options: Options
@@ -285,15 +267,11 @@ class Registry:
         Returns, for each of them, the claim or the error that `register` would raise. Once there is no majority, the remaining
         strong names get `NoQuorum` without being tried.
         """
-        checked_on_lost(on_lost)
-        _check_functions(resolve_conflict, merge)
+        _check_options(on_lost, resolve_conflict, merge)
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
             try:
-                address = self._address(name, scope)
-                return address, self._request(
-                    name, address, process, metadata, on_lost, resolve_conflict, merge
-                )
+                return self._request(name, scope, process, metadata, on_lost, resolve_conflict, merge)
             except ConfigError:
                 raise
             except QuorateError as error:
@@ -418,19 +396,17 @@ class Registry:
         self, prefix: str = "", *, scope: Scope = "strong", timeout_s: float | None = None
     ) -> list[Entry]:
         """All text names that begin with `prefix`; for "", all names of any type. Strong ones: linearizable, and sorted."""
-        names: Any = self._scopes[scope_of(None, scope)]
+        names = self._scopes[scope_of(None, scope)]
         items, _ = await names.snapshot(self._prefix(prefix), timeout_s)
         entries: list[Entry] = []
         async for some in slices(items, SLICE):
-            entries += [entry for _, item in some if (entry := self._unqualified(names.living(item)))]
+            entries += self._entries(names, [item for _, item in some])
         return entries
 
     def peek_names(self, prefix: str = "", *, scope: Scope = "strong") -> Cached[list[Entry]]:
         """Like `names`, from this node's copy."""
         names = self._scopes[scope_of(None, scope)]
-        return Cached(
-            [self._unqualified(entry) for entry in names.peek_all(self._prefix(prefix))], names.age_s()
-        )
+        return Cached(self._entries(names, names.peek_all(self._prefix(prefix))), names.age_s())
 
     async def page(
         self,
@@ -447,10 +423,9 @@ class Registry:
         """
         if not 1 <= limit <= PAGE_LIMIT:
             raise ConfigError(f"limit must be from 1 to {PAGE_LIMIT}, not {limit}")
-        names: Any = self._scopes[scope_of(None, scope)]
+        names = self._scopes[scope_of(None, scope)]
         items = await names.page(self._prefix(prefix), after or b"", limit + 1, timeout_s)
-        entries = [entry for _, item in items[:limit] if (entry := self._unqualified(names.living(item)))]
-        return Page(entries, items[limit - 1][0] if len(items) > limit else None)
+        return Page(self._entries(names, items[:limit]), items[limit - 1].key if len(items) > limit else None)
 
     def watch(self, prefix: str = "", *, scope: Scope = "strong") -> Changes[Entry]:
         """The names that begin with `prefix`, and then each registration, change of metadata and removal. See `Changes`.
@@ -458,14 +433,10 @@ class Registry:
         For each name, the `before` of a change is the `now` of the one before it. If the reader is over 10,000 changes behind,
         or the node was cut off, several changes of a name may be reported as one. Entering may raise `NoQuorum`.
         """
-        names: Any = self._scopes[scope_of(None, scope)]
+        names = self._scopes[scope_of(None, scope)]
         head = self._prefix(prefix)
-        return Changes(
-            names.watchers,
-            head,
-            partial(names.snapshot, head),
-            lambda item: self._unqualified(names.entry(item)),
-        )
+        snapshot = partial(names.snapshot, head)
+        return Changes(names.watchers, head, snapshot, lambda item: self._unqualified(names.entry(item)))
 
     def claims(self) -> list[Claim]:
         """The claims of this node's processes that are valid now, in both scopes."""
@@ -500,10 +471,10 @@ class Registry:
     def _prefix(self, prefix: str) -> bytes:
         return NAMES + encode_prefix(prefix, self._namespace)
 
-    @overload
-    def _unqualified(self, entry: Entry) -> Entry: ...
-    @overload
-    def _unqualified(self, entry: Entry | None) -> Entry | None: ...
+    def _entries(self, names: Names, items: Iterable[Any]) -> list[Entry]:
+        """Decode the records or rows of a scope, without those of dead owners."""
+        return [entry for item in items if (entry := self._unqualified(names.living(item)))]
+
     def _unqualified(self, entry: Entry | None) -> Entry | None:
         """With the name that it has in this namespace."""
         if entry is None or not self._namespace:
@@ -511,16 +482,19 @@ class Registry:
         return replace(entry, name=unqualified(self._namespace, entry.name))
 
 
-def _check_functions(resolve_conflict: Resolver | None, merge: Merge | None) -> None:
-    """Raise `ConfigError` for wrong ones now, because they are first called when a partition heals."""
-    usual = {"resolve_conflict": ("name", "a", "b"), "merge": ("loser", "winner")}
-    for (option, parameters), given in zip(usual.items(), (resolve_conflict, merge), strict=True):
-        try:
-            if given is not None:
-                inspect.signature(given).bind(*parameters)
-        except TypeError:
-            raise ConfigError(
-                f"{option} must be a function of ({', '.join(parameters)}), not {given!r:.100}"
-            ) from None
-        except ValueError:  # built-in, without a signature
-            continue
+def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None) -> None:
+    """Raise `ConfigError` for wrong ones now, because they are first used when a claim is lost, or a partition heals."""
+    if on_lost not in ("exit", "notify", "regain") and not callable(on_lost):
+        raise ConfigError(f"on_lost must be 'exit', 'notify', 'regain' or a function, not {on_lost!r:.100}")
+    if resolve_conflict is not None:
+        _check_function("resolve_conflict", resolve_conflict, "name, a, b")
+    if merge is not None:
+        _check_function("merge", merge, "loser, winner")
+
+
+def _check_function(option: str, given: Callable[..., object], parameters: str) -> None:
+    try:
+        with suppress(ValueError):  # built-in, without a signature
+            inspect.signature(given).bind(*parameters.split(", "))
+    except TypeError:
+        raise ConfigError(f"{option} must be a function of ({parameters}), not {given!r:.100}") from None

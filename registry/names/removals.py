@@ -3,12 +3,10 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Delete, Get, Store, StoreError, StoreStopped, created_at
-from quorate.core import Clock, sleep
+from quorate.core import BackgroundTasks, Clock, sleep
 
 log = logging.getLogger("quorate.registry")
 
@@ -23,17 +21,12 @@ class _Removal:
 
 
 class Removals:
-    """Deletes registrations, many in one transaction. Retries until that succeeds or their session has ended.
+    """Deletes registrations, many in one transaction. Retries until that succeeds or their session has ended."""
 
-    `start` runs a coroutine as a task.
-    """
-
-    def __init__(
-        self, store: Store, clock: Clock, start: Callable[[Coroutine[Any, Any, None]], object]
-    ) -> None:
+    def __init__(self, store: Store, clock: Clock, tasks: BackgroundTasks) -> None:
         self._store = store
         self._clock = clock
-        self._start = start
+        self._tasks = tasks
         self._waiting: dict[bytes, _Removal] = {}  # by key, oldest first
         self._running = False
 
@@ -42,7 +35,7 @@ class Removals:
         self._waiting[key] = _Removal(fence, session)
         if not self._running:
             self._running = True
-            self._start(self._run())
+            self._tasks.start(self._run())
 
     def has(self, key: bytes, fence: int) -> bool:
         """Whether this registration is being deleted."""

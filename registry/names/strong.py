@@ -8,7 +8,7 @@ While a claim is valid, no other process can own the name.
 import asyncio
 import itertools
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -39,6 +39,7 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     Ref,
+    SubjectLogger,
     TooLarge,
     sleep,
     timeout,
@@ -93,11 +94,12 @@ class StrongNames:
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()
         self._attempts = itertools.count(1)
-        self._owners: dict[int, dict[bytes, None]] = {}  # the keys of each process, by its serial
+        self._owners: dict[int, dict[bytes, Claim]] = {}  # the claims of each process, by its serial
         self._kernel.exit_hooks.append((self._owners, self._process_down))
         self._to_regain: dict[bytes, Held] = {}  # lost names that are to be registered again
-        self._regainer: asyncio.Task[None] | None = None
-        self._removals = Removals(store, self._clock, tasks.start)
+        self._regaining = False
+        self._session_opened = asyncio.Event()
+        self._removals = Removals(store, self._clock, tasks)
         self._backlog = Backlog(self._clock, SLICE)  # of claims that have ended
         self._watch = store.watch(NAMES, self._seen)
         self._session_watch = store.session.subscribe(self._session_changed)
@@ -115,18 +117,14 @@ class StrongNames:
         items = await self._store.range(prefix, timeout_s=timeout_s)
         return ((item.key, item) for item in items), items.revision
 
-    def peek_all(self, prefix: bytes) -> list[Entry]:
-        return [
-            entry for item in self._store.peek_range(prefix).value if (entry := self.living(item)) is not None
-        ]
+    def peek_all(self, prefix: bytes) -> Iterable[KeyValue]:
+        return self._store.peek_range(prefix).value
 
     async def page(
         self, prefix: bytes, after: bytes, limit: int, timeout_s: float | None
-    ) -> list[tuple[bytes, KeyValue]]:
+    ) -> Sequence[KeyValue]:
         """The first `limit` records whose keys are greater than `after`."""
-        return [
-            (item.key, item) for item in await self._store.page(prefix, after, limit, timeout_s=timeout_s)
-        ]
+        return await self._store.page(prefix, after, limit, timeout_s=timeout_s)
 
     def living(self, item: KeyValue | None) -> Entry | None:
         entry = None if item is None else self.entry(item)
@@ -157,11 +155,10 @@ class StrongNames:
             owner = self.living(self._store.peek(key).value) if attempt > call else None
             if owner is not None and owner.fence == fence and owner.pid != pid:
                 raise NameTaken(asked.term, owner.pid, fence)  # found while this call waited
-            held = self._held.get(key)
-            mine = held is not None and held.claim.pid == pid and held.claim.valid()
-            if mine and held is not None and await self._update(key, held, asked, timeout_s):
-                return held.claim
-            return await self._register(key, asked, line, timeout_s)
+            claim = self.claim(key)
+            if claim is not None and claim.pid == pid and await self._update(key, asked, timeout_s):
+                return claim
+            return await self._register(key, asked, line, timeout_s, again=False)
 
     async def register_free(
         self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
@@ -180,19 +177,18 @@ class StrongNames:
                     attempt = next(self._attempts)
                     value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
                     if (size_bytes := size_bytes + len(key) + len(value)) <= GROUP_BYTES:
-                        group.append(
-                            (index, Put(key, value, session), Doubt(attempt, session, self._kept(asked)))
-                        )
+                        doubt = Doubt(attempt, session, self._kept(asked))
+                        group.append((index, Put(key, value, session), doubt))
                         lines.append(self._turns.take_free(key))
-            outcome = await self._put_all(group, timeout_s) if group else None
-            for index, put, doubt in group:
-                if isinstance(outcome, int):
+            if group and (fence := await self._put_all(group, timeout_s)):
+                for index, put, doubt in group:
                     try:
-                        results[index] = self._won(put.key, doubt.asked, doubt.attempt, outcome, session)
+                        results[index] = self._won(put.key, doubt.asked, doubt.attempt, fence, session)
                     except (NotLocal, ClaimLost) as error:
                         results[index] = error
-                else:
-                    results[index] = outcome
+        except StoreError as error:
+            for index, _, _ in group:
+                results[index] = error
         finally:
             for line in lines:
                 line.release()
@@ -200,28 +196,21 @@ class StrongNames:
 
     async def _put_all(
         self, group: list[tuple[int, Put, Doubt[RegistrationRequest]]], timeout_s: float | None
-    ) -> int | StoreError | None:
-        """Returns the fence of all these names, or the error for all; None if one was taken, or the session has ended."""
+    ) -> int:
+        """Returns the fence of all these names; 0 if one was taken, or the session has ended."""
         guards = [absent(key) for _, put, _ in group for key in (put.key, want_key_of(put.key))]
         try:
-            try:
-                result = await self._store.txn(guards, [put for _, put, _ in group], timeout_s=timeout_s)
-            except UNSETTLED:
-                for _, put, doubt in group:
-                    self._doubt(put.key, doubt)
-                raise
-        except StoreError as error:
-            return None if isinstance(error, SessionLost) else error
-        return fence_of(result.results[0]) if result.succeeded else None
+            result = await self._store.txn(guards, [put for _, put, _ in group], timeout_s=timeout_s)
+        except SessionLost:
+            return 0
+        except UNSETTLED:
+            for _, put, doubt in group:
+                self._doubt(put.key, doubt)
+            raise
+        return fence_of(result.results[0]) if result.succeeded else 0
 
     async def _register(
-        self,
-        key: bytes,
-        asked: RegistrationRequest,
-        line: Line,
-        timeout_s: float | None = None,
-        *,
-        again: bool = False,
+        self, key: bytes, asked: RegistrationRequest, line: Line, timeout_s: float | None, *, again: bool
     ) -> Claim:
         """`again`: regain a name, unless the process has registered it again itself."""
         want = want_key_of(key)
@@ -249,14 +238,11 @@ class StrongNames:
             fence, winner = item.create_revision, attempt
             if not result.succeeded:
                 owner = decode_entry(self._codec, item)
+                session_given_up = self._is_here(owner.pid) and owner.session < session
                 if (owner.pid, owner.session) == (asked.pid, session):
                     winner = owner.attempt
-                elif self._kernel.has_ended(owner.pid) or (
-                    self._is_here(owner.pid) and owner.session < session
-                ):
-                    await self._remove(
-                        key, fence, timeout_s
-                    )  # dead, or of a session that this node has given up
+                elif session_given_up or self._kernel.has_ended(owner.pid):
+                    await self._remove(key, fence, timeout_s)
                     continue
                 else:
                     line.seen = attempt, fence
@@ -268,7 +254,7 @@ class StrongNames:
                 continue
             self._doubts.settle(key, winner)
             claim = self._won(key, asked, winner, fence, session)
-            if again or winner == attempt or await self._update(key, self._held[key], asked, timeout_s):
+            if again or winner == attempt or await self._update(key, asked, timeout_s):
                 line.seen = attempt, fence
                 return claim
 
@@ -281,13 +267,12 @@ class StrongNames:
                 "nothing was registered, because the store has not confirmed that the record of the dead owner is gone"
             ) from error
 
-    async def _update(
-        self, key: bytes, held: Held, asked: RegistrationRequest, timeout_s: float | None
-    ) -> bool:
+    async def _update(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> bool:
         """Make sure that the store has this metadata. Returns False if the process does not own the name any more.
 
         Raises `NotLocal` and `ClaimLost` if that ends meanwhile.
         """
+        held = self._held[key]
         claim = held.claim
         value = encode_record(self._codec, claim.pid, asked.metadata, held.attempt)
         put = Put(key, value, claim.session_id)
@@ -305,10 +290,8 @@ class StrongNames:
                 if not result.succeeded:
                     continue
             held.asked, held.in_doubt = asked, False
-            if self._is_dead_here(claim.pid):
-                raise NotLocal(
-                    f"{claim.pid} exited while it was being registered as {asked.term!r}", claim.pid
-                )
+            if self._kernel.has_ended(claim.pid):
+                raise _exited(asked)
             if not claim.valid():
                 raise ClaimLost(asked.term, claim.fence)
             return True
@@ -343,14 +326,12 @@ class StrongNames:
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         with await self._turns.take(key, timeout_s):
             if key in self._doubts:  # the name may belong to a process of this node
-                item = await self._store.get(key, timeout_s=timeout_s)
-                if item is not None:
-                    self._resolve_doubt(item)
+                self._resolve_doubt(await self._store.get(key, timeout_s=timeout_s))
             lost, held = self._to_regain.get(key), self._held.get(key)
-            if lost is not None and (only is None or lost.claim is only):
-                self._stop_regaining(key, lost)
+            if lost is not None and only in (None, lost.claim):
+                del self._to_regain[key]
             self._doubts.give_up(key)
-            if held is None or (only is not None and held.claim is not only):
+            if held is None or only not in (None, held.claim):
                 return False
             claim = held.claim
             claim.leaving = True
@@ -400,12 +381,13 @@ class StrongNames:
                 and event.revision > held.claim.fence
                 and fence_of(event.now) != held.claim.fence
             ):
-                self._lose(event.key, held)
-            if event.now is not None and event.key in self._doubts:
+                self._lose(held)
+            if event.key in self._doubts:
                 self._resolve_doubt(event.now)
 
     def _session_changed(self, session: int, opened: bool) -> None:
         if opened:
+            self._session_opened.set()
             self._regain_soon()
             return
         self._doubts.session_ended(session)
@@ -418,27 +400,20 @@ class StrongNames:
                 len(lost),
                 len({held.claim.pid for held in lost if held.asked.on_lost == "exit"}),
             )
+        self._backlog.add(self._lose, lost)
 
-        def lose(key: bytes) -> None:
-            held = self._held.get(key)
-            if held is not None and held.claim.session_id == session:
-                self._lose(key, held)
-
-        self._backlog.add(lose, self._held)
-
-    def _lose(self, key: bytes, held: Held) -> None:
-        """The process does not own the name any more: end the claim, then notify the process."""
-        claim = held.claim
-        if self._forget(key, claim) and not claim.leaving:
-            self._report_lost(key, held)
+    def _lose(self, held: Held) -> None:
+        """The process does not own the name any more. Unless the claim has ended, end it, then notify the process."""
+        if self._forget(held.claim.key, held.claim) and not held.claim.leaving:
+            self._report_lost(held.claim.key, held)
 
     def _report_lost(self, key: bytes, held: Held) -> None:
         """Notify the process in the way that it requested."""
         claim = held.claim
-        if self._is_dead_here(claim.pid):
+        if self._kernel.has_ended(claim.pid):
             return
         if self._store.session.id == claim.session_id:
-            log_about(self._node, claim.name, claim.fence, claim.pid).warning(
+            self._log(claim).warning(
                 "the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence
             )
         report_lost(self._node, self._tasks, held.asked, ClaimLost(claim.name, claim.fence))
@@ -452,19 +427,16 @@ class StrongNames:
     # Registering lost names again
 
     def _regain_soon(self) -> None:
-        if self._to_regain and self._store.session.id and self._regainer is None:
-            self._regainer = self._tasks.start(self._regain_all())
-            self._regainer.add_done_callback(self._regained)
-
-    def _regained(self, _: "asyncio.Task[None]") -> None:
-        self._regainer = None
-        self._regain_soon()  # a session may have been opened in the meantime
+        if self._to_regain and self._store.session.id and not self._regaining:
+            self._regaining = True
+            self._tasks.start(self._regain_all())
 
     async def _regain_all(self) -> None:
         """Register the lost names again, a slice at a time, while there is a session."""
         while self._to_regain and self._store.session.id:
             some = list(itertools.islice(self._to_regain.items(), SLICE))
             await asyncio.wait([self._tasks.start(self._regain(key, held)) for key, held in some])
+        self._regaining = False
 
     async def _regain(self, key: bytes, held: Held) -> None:
         if not self._turns.is_taken(key):  # otherwise the program itself registers the name, or gives it up
@@ -478,52 +450,41 @@ class StrongNames:
         claim = held.claim
         try:
             local_cell(self._kernel, claim.pid)
-            await self._register(key, held.asked, line, again=True)
-        except (NameTaken, SingletonConflict) as taken:
-            if self._stop_regaining(key, held):
-                owner = taken.owner if isinstance(taken, NameTaken) else None
-                self._node.exit(claim.pid, ClaimLost(claim.name, claim.fence, owner))
+            await self._register(key, held.asked, line, None, again=True)
+            return True
+        except NameTaken as taken:
+            reason = ClaimLost(claim.name, claim.fence, taken.owner)
+        except SingletonConflict:
+            reason = ClaimLost(claim.name, claim.fence)
         except (NotLocal, StoreStopped):
-            self._stop_regaining(key, held)
+            reason = None
         except (EncodeError, TooLarge) as error:  # its metadata has changed since it was registered
-            log_about(self._node, claim.name, claim.fence, claim.pid).error(
-                "cannot register the name %r again: %s", claim.name, error
-            )
-            if self._stop_regaining(key, held):
-                self._node.exit(claim.pid, ClaimLost(claim.name, claim.fence))
+            self._log(claim).error("cannot register the name %r again: %s", claim.name, error)
+            reason = ClaimLost(claim.name, claim.fence)
         except QuorateError as error:
-            log_about(self._node, claim.name, claim.fence, claim.pid).info(
-                "cannot register the name %r again yet, will retry: %s", claim.name, error
-            )
+            self._log(claim).info("cannot register the name %r again yet, will retry: %s", claim.name, error)
             return False
-        return True
-
-    def _stop_regaining(self, key: bytes, held: Held) -> bool:
-        """Stop retrying. Returns False if that was done before: the name was regained, or this process was notified."""
-        if self._to_regain.get(key) is not held:
-            return False
-        del self._to_regain[key]
+        if self._to_regain.get(key) is held:  # otherwise the name was regained, or this process was notified
+            del self._to_regain[key]
+            if reason is not None:
+                self._node.exit(claim.pid, reason)
         return True
 
     # Registrations in doubt
 
     def _doubt(self, key: bytes, doubt: Doubt[RegistrationRequest]) -> None:
         """The outcome of this registration is unknown. If it is carried out, now or later, the store will show it."""
-        if self._store.session.id != doubt.session:
-            return
-        self._doubts.add(key, doubt)
-        item = self._store.peek(key).value
-        if item is not None:
-            self._resolve_doubt(item)
+        if self._store.session.id == doubt.session:
+            self._doubts.add(key, doubt)
+            self._resolve_doubt(self._store.peek(key).value)
 
-    def _resolve_doubt(self, item: KeyValue) -> None:
-        entry = self.entry(item)
-        if entry is None or not self._is_here(entry.pid):
+    def _resolve_doubt(self, item: KeyValue | None) -> None:
+        if item is None or (entry := self.entry(item)) is None or not self._is_here(entry.pid):
             return  # another node's attempt may have the same number
         doubt = self._doubts.settle(item.key, entry.attempt)
         if doubt is None:
             return
-        if doubt.wanted and not self._is_dead_here(entry.pid):
+        if doubt.wanted and not self._kernel.has_ended(entry.pid):
             self._hold(item.key, doubt.asked, entry.attempt, entry.fence, entry.session)
         else:
             self._removals.add(item.key, entry.fence, entry.session)
@@ -534,39 +495,35 @@ class StrongNames:
         held = self._held.get(key)
         if held is not None and held.claim.fence == fence:
             return held.claim
-        pid = asked.pid
-        if self._is_dead_here(pid):
+        if self._kernel.has_ended(asked.pid):
             self._removals.add(key, fence, session)
-            raise NotLocal(f"{pid} exited while it was being registered as {asked.term!r}", pid)
+            raise _exited(asked)
         claim = self._hold(key, asked, attempt, fence, session)
         if not claim.valid() or fence_of(self._store.peek(key).value) != fence:
-            self._lose(key, self._held[key])
+            self._lose(self._held[key])
             raise ClaimLost(asked.term, fence)
         return claim
 
     def _hold(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
         pid = asked.pid
         if (before := self._held.get(key)) is not None:  # its loss has not been noticed yet
-            self._lose(key, before)
+            self._lose(before)
         lost = self._to_regain.get(key)
         claim = Claim(asked.term, pid, fence, self._store.session, session, key)
         if lost is not None and lost.claim.pid == pid:
             del self._to_regain[key]
             self._node.send(pid, ClaimRegained(claim.name, fence, claim))
         self._held[key] = Held(claim, asked, attempt)
-        self._owners.setdefault(pid.serial, {})[key] = None
+        self._owners.setdefault(pid.serial, {})[key] = claim
         return claim
 
     def _forget(self, key: bytes, claim: Claim) -> bool:
         """End a claim. Returns False if it had ended before."""
-        held = self._held.get(key)
-        if held is not None and held.claim is claim:
-            del self._held[key]
-            keys = self._owners.get(claim.pid.serial)
-            if keys is not None:
-                keys.pop(key, None)
-                if not keys:
-                    del self._owners[claim.pid.serial]
+        claims = self._owners.get(claim.pid.serial, {})
+        if claims.get(key) is claim:
+            del self._held[key], claims[key]
+            if not claims:
+                del self._owners[claim.pid.serial]
         return claim.end()
 
     def _give_up(self, key: bytes, claim: Claim) -> None:
@@ -574,42 +531,32 @@ class StrongNames:
         if self._forget(key, claim):
             self._removals.add(key, claim.fence, claim.session_id)
 
+    def _log(self, claim: Claim) -> SubjectLogger:
+        return log_about(self._node, claim.name, claim.fence, claim.pid)
+
     # Processes
 
     def _is_here(self, pid: Pid) -> bool:
         return (pid.node, pid.creation) == (self._node.name, self._node.creation)
 
-    def _is_dead_here(self, pid: Pid) -> bool:
-        """Whether a process that was registered on this node is dead."""
-        return pid.serial not in self._kernel.cells
-
     def _process_down(self, pid: Pid) -> None:
-        def give_up(key: bytes) -> None:
-            held = self._held.get(key)
-            if held is not None and held.claim.pid == pid:
-                self._give_up(key, held.claim)
-
-        self._backlog.add(give_up, self._owners.pop(pid.serial, ()))
+        claims = self._owners.get(pid.serial, {}).values()
+        self._backlog.add(lambda claim: self._give_up(claim.key, claim), claims)
 
     # The session
 
     async def _session_id(self, timeout_s: float | None) -> int:
         """Return the node's session, as soon as it has one. Raises `NoQuorum` after `timeout_s` (default 5) seconds."""
-        if self._store.session.id:
-            return self._store.session.id
-        opened: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-
-        def changed(session: int, is_open: bool) -> None:
-            if is_open and not opened.done():
-                opened.set_result(session)
-
-        subscription = self._store.session.subscribe(changed)
-        try:
+        if session := self._store.session.id:
+            return session
+        with suppress(TimeoutError):
             async with timeout(self._clock, SESSION_WAIT_S if timeout_s is None else timeout_s):
-                return await opened
-        except TimeoutError:
-            raise NoQuorum(
-                "this node has no session, because the store does not respond; nothing was registered"
-            ) from None
-        finally:
-            subscription.cancel()
+                while not (session := self._store.session.id):
+                    self._session_opened.clear()
+                    await self._session_opened.wait()
+                return session
+        raise NoQuorum("this node has no session, because the store does not respond; nothing was registered")
+
+
+def _exited(asked: RegistrationRequest) -> NotLocal:
+    return NotLocal(f"{asked.pid} exited while it was being registered as {asked.term!r}", asked.pid)
