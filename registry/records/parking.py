@@ -24,7 +24,7 @@ import crc32c
 from quorate.core import DecodeError, Disk, File, pack, unpack
 
 from .singleton_records import CHECKPOINT_BYTES
-from .state_files import DIRECTORY, StateFile, StateFiles, read_file, write_file
+from .state_files import DIRECTORY, StateFile, StateFolder, read_file, write_file
 
 log = logging.getLogger("quorate.registry")
 
@@ -33,7 +33,7 @@ SLICE_BYTES = 1024 * 1024  # appended in one turn of the loop
 ENCODED_BYTES = 64 * 1024  # encoded again in one turn of the loop, when the file is rewritten
 WASTE_BYTES = 4 * 1024 * 1024  # of obsolete records, before the file is rewritten
 RETRIES_LIMIT = 64  # calls of `retry` between two attempts to write a large state, at most
-_HEAD = struct.Struct(">II")
+HEAD = struct.Struct(">II")
 _CUT_OFF = "its last record is cut off"
 
 Key = tuple[bytes, int]  # the name and the fence of a state
@@ -74,9 +74,8 @@ class ParkedState:
         return [data for data in (self.data, self.shared or b"") if len(data) > CHECKPOINT_BYTES]
 
 
-Files = tuple[
-    StateFile | None, StateFile | None
-]  # of `data` and of `shared`, which are empty in the record then
+# Those of `data` and of `shared`, which are empty in the record then.
+Files = tuple[StateFile | None, StateFile | None]
 NO_FILES: Files = (None, None)
 
 
@@ -96,10 +95,10 @@ def encode_parked(state: ParkedState, files: Files = NO_FILES) -> bytes:
     if state.interim or state.interrupted or files != NO_FILES:
         # One field has the three sorts of state: None is an interrupted one, True an interim one, False any other.
         fields += [None if state.interrupted else state.interim, *[list(file or ()) for file in files]]
-    return _record(fields)
+    return framed(pack(fields))
 
 
-def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int], Files]]:
+def decode_records(data: bytes) -> Iterator[tuple[ParkedState | Key, Files]]:
     """Yield the records of a file in order, each with the files that it refers to.
 
     A record is a state, or the name and fence of a deleted one. Raises `DecodeError` at the first record that
@@ -107,11 +106,11 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int
     """
     start = 0
     while start < len(data):
-        if len(data) < start + _HEAD.size:
+        if len(data) < start + HEAD.size:
             raise DecodeError(_CUT_OFF)
-        length, checksum = _HEAD.unpack_from(data, start)
-        end = start + _HEAD.size + length
-        body = data[start + _HEAD.size : end]
+        length, checksum = HEAD.unpack_from(data, start)
+        end = start + HEAD.size + length
+        body = data[start + HEAD.size : end]
         if len(body) != length:
             raise DecodeError(_CUT_OFF)
         if crc32c.crc32c(body) != checksum:
@@ -144,23 +143,21 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | tuple[bytes, int
 
 def _ends_with_record(data: bytes) -> bool:
     """Whether the end of a damaged file is a complete record. Then a loss of power has not cut it off."""
-    for length in range(1, len(data) - _HEAD.size + 1):
-        found, checksum = _HEAD.unpack_from(data, len(data) - length - _HEAD.size)
+    for length in range(1, len(data) - HEAD.size + 1):
+        found, checksum = HEAD.unpack_from(data, len(data) - length - HEAD.size)
         if found == length and crc32c.crc32c(data[-length:]) == checksum:
             return True
     return False
 
 
-def _record(body: object) -> bytes:
-    packed = pack(body)
-    return _HEAD.pack(len(packed), crc32c.crc32c(packed)) + packed
+def framed(body: bytes) -> bytes:
+    return HEAD.pack(len(body), crc32c.crc32c(body)) + body
 
 
 class Parking:
     """The parked states of one node. Without a disk, they are kept only in memory."""
 
     def __init__(self, disk: Disk | None) -> None:
-        self._disk = disk
         self._states: dict[bytes, dict[int, ParkedState]] = {}
         self._count = 0
         self._large: dict[Key, ParkedState] = {}  # the states with files
@@ -169,7 +166,7 @@ class Parking:
         self._recording: dict[Key, ParkedState] = {}  # those in the present write
         self._left_out: dict[Key, ParkedState] = {}  # those whose files could not be written
         self._retries = 0
-        self._files = None if disk is None else StateFiles(disk)
+        self._folder = None if disk is None else StateFolder(disk)
         self._unwritten: list[bytes | ParkedState] = []  # records, and states whose files come first
         self._writing = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None  # the next write, which all present callers await
@@ -180,18 +177,18 @@ class Parking:
         self._damaged = b""  # the content of the file, if part of it could not be read
         self.has_lost_states = False  # at the start, the damage was more than an unfinished last record
         self._keeps_files = False  # the damage may concern the files of large states
-        if disk is not None:
-            self._load(disk)
+        if self._folder is not None and self._folder.disk.exists(PATH):
+            self._load(self._folder)
 
     @property
     def in_memory(self) -> bool:
         """Whether the states are lost when this node stops."""
-        return self._disk is None
+        return self._folder is None
 
     @property
     def is_behind(self) -> bool:
         """Whether `written` has work left: the last write failed, or a crash has left files that no record refers to."""
-        return self.failed or (self._files is not None and self._files.any_unused())
+        return self.failed or (self._folder is not None and self._folder.any_unused())
 
     def of(self, name: bytes) -> list[ParkedState]:
         """The parked states of a singleton, the oldest first."""
@@ -210,7 +207,7 @@ class Parking:
 
     def is_unwritten(self, name: bytes, fence: int) -> bool:
         """Whether this ownership has a large state here, and there is a disk that has no state of it yet."""
-        return self._disk is not None and (name, fence) in self._large and (name, fence) not in self._recorded
+        return not self.in_memory and (name, fence) in self._large and (name, fence) not in self._recorded
 
     def __len__(self) -> int:
         return self._count
@@ -224,7 +221,7 @@ class Parking:
         states[state.fence] = state
         if state.large():
             self._large[state.name, state.fence] = state
-        if self._disk is not None:
+        if self._folder is not None:
             self._unwritten.append(state if state.large() else encode_parked(state))
 
     def remove(self, name: bytes, fence: int) -> None:
@@ -238,7 +235,7 @@ class Parking:
         self._forget(state)
         self._recorded.pop((name, fence), None)
         self._recording.pop((name, fence), None)
-        self._unwritten.append(_record([name, fence]))
+        self._unwritten.append(framed(pack([name, fence])))
 
     def _forget(self, state: ParkedState) -> None:
         self._count -= 1
@@ -260,39 +257,38 @@ class Parking:
         """`written`, for periodic calls. Large states that have failed are tried ever more rarely, and in the `last` call."""
         self._retries = self._retries + 1 if self.failed else 0
         due = self._retries.bit_count() == 1 or self._retries % RETRIES_LIMIT == 0
-        if self._files is not None and (due or last):
-            self._files.try_again()
+        if self._folder is not None and (due or last):
+            self._folder.try_again()
         await self.written()
 
     async def _write(self) -> None:
-        disk = self._disk
         async with self._writing:
             self._next = None  # whatever is added from now on may miss this write
-            if disk is None:
+            if (folder := self._folder) is None:
                 self._unwritten.clear()
                 return
             if not self._unwritten and not self.is_behind:
                 return  # the write before included it
-            complete = await self._write_records(disk)
-            if await self._free_files() and not complete:  # there may be room now
-                complete = await self._write_records(disk)
+            complete = await self._write_records(folder)
+            if await self._free_files(folder) and not complete:  # there may be room now
+                complete = await self._write_records(folder)
             if complete and self.failed:
-                log.warning("parked singleton states are written to %s again", disk.describe(PATH))
+                log.warning("parked singleton states are written to %s again", folder.disk.describe(PATH))
                 self.failed, self._retries = False, 0
 
-    async def _write_records(self, disk: Disk) -> bool:
+    async def _write_records(self, folder: StateFolder) -> bool:
         """Returns whether all states are on disk."""
         self._unwritten += self._left_out.values()
         self._left_out, self._recording = {}, {}
         try:
             if not self._states:
-                await self._remove(disk)
+                await self._remove(folder)
             elif self._file is None or self._waste_bytes > WASTE_BYTES:
-                await self._rewrite(disk)
+                await self._rewrite(folder)
             else:
-                await self._append(self._file, self._unwritten)
+                await self._append(folder, self._file)
         except OSError as error:
-            self._fail(error)
+            self._fail(folder, error)
             self.close()  # its content is unknown now, so the next write replaces it
             return False
         self._recorded |= self._recording
@@ -301,27 +297,25 @@ class Parking:
         self.failed |= bool(self._left_out)
         return not self._left_out
 
-    async def _free_files(self) -> bool:
+    async def _free_files(self, folder: StateFolder) -> bool:
         """Remove the files of obsolete states, and return whether there were any.
 
         Their records are deleted first, unless that fails: it may need the room that the files take.
         """
-        assert self._files is not None
         if self._keeps_files or (self._unwritten and not self.failed):
             return False
         needed = [data for one in (*self._large.values(), *self._recorded.values()) for data in one.large()]
         with suppress(OSError):  # the next start of the node finds what is left
-            if await self._files.keep_only(needed):
-                self._files.try_again()
+            if await folder.keep_only(needed):
+                folder.try_again()
                 return True
         return False
 
-    def _fail(self, error: OSError) -> None:
-        assert self._disk is not None
+    def _fail(self, folder: StateFolder, error: OSError) -> None:
         if not self.failed:
             log.error(
                 "cannot write parked singleton states to %s, so they are only in memory: %s",
-                self._disk.describe(PATH),
+                folder.disk.describe(PATH),
                 error,
             )
         self.failed = True
@@ -332,21 +326,20 @@ class Parking:
         If `data` or `shared` is large, it is in a further file, whose name ends with `.0` or `.1`. Raises `OSError`, and then the
         state is still parked.
         """
-        if self._disk is None:
+        if self._folder is None:
             self.remove(state.name, state.fence)
             return None
         self.any_aside = True
+        disk = self._folder.disk
         path = f"{DIRECTORY}/{hashlib.sha256(state.name).hexdigest()[:16]}-{state.fence}.aside"
-        files: list[StateFile | None] = []
+        files: list[StateFile | None] = [None, None]
         for number, data in enumerate((state.data, state.shared or b"")):
-            large = len(data) > CHECKPOINT_BYTES
-            files.append(
-                StateFile(number, await write_file(self._disk, f"{path}.{number}", data)) if large else None
-            )
-        await write_file(self._disk, path, encode_parked(state, (files[0], files[1])))
+            if len(data) > CHECKPOINT_BYTES:
+                files[number] = StateFile(number, await write_file(disk, f"{path}.{number}", data))
+        await write_file(disk, path, encode_parked(state, (files[0], files[1])))
         self.remove(state.name, state.fence)
         await self.written()
-        return self._disk.describe(path)
+        return disk.describe(path)
 
     def close(self) -> None:
         if self._file is not None:
@@ -355,51 +348,45 @@ class Parking:
 
     # The file
 
-    async def _encoded(self, state: ParkedState) -> bytes:
+    async def _encoded(self, folder: StateFolder, state: ParkedState) -> bytes:
         """Write the files of a state, and return its record. That is empty if they fail, or if a later record replaces it."""
-        assert self._files is not None
         key, large = (state.name, state.fence), state.large()
         try:
             for data in large:
-                if self.get(*key) is not state or await self._files.write(data) is None:
+                if self.get(*key) is not state or await folder.write(data) is None:
                     break
         except OSError as error:
-            self._fail(error)
+            self._fail(folder, error)
         if self.get(*key) is not state:
             return b""
-        if not all(map(self._files.of, large)):
+        if not all(map(folder.of, large)):
             self._left_out[key] = state
             return b""
         if large:
             self._recording[key] = state
-        return self._record_of(state)
+        return _record_of(folder, state)
 
-    def _record_of(self, state: ParkedState | None) -> bytes:
-        assert self._files is not None
-        if state is None:
-            return b""
-        return encode_parked(state, (self._files.of(state.data), self._files.of(state.shared or b"")))
-
-    async def _append(self, file: File, records: list[bytes | ParkedState]) -> None:
-        """Write records in slices, including those added meanwhile, then sync."""
-        while records:
+    async def _append(self, folder: StateFolder, file: File) -> None:
+        """Append the unwritten records in slices, including those added meanwhile, then sync."""
+        while records := self._unwritten:
             some: list[bytes] = []
             size = 0
             while len(some) < len(records) and size < SLICE_BYTES:
                 record = records[len(some)]
-                some.append(record if isinstance(record, bytes) else await self._encoded(record))
+                some.append(record if isinstance(record, bytes) else await self._encoded(folder, record))
                 size += len(some[-1])
             file.append(b"".join(some))
             del records[: len(some)]
             await asyncio.sleep(0)
         await file.sync()
 
-    async def _rewrite(self, disk: Disk) -> None:
+    async def _rewrite(self, folder: StateFolder) -> None:
         """Write everything into a new file, which then replaces the old one."""
         self.close()
+        disk = folder.disk
         disk.make_dir(DIRECTORY)
         await disk.sync_dir()  # otherwise a loss of power may lose the whole directory
-        await self._keep_damaged(disk)
+        await self._keep_damaged(folder)
         temporary = PATH + ".tmp"
         file = disk.open(temporary, create=True)
         try:
@@ -408,18 +395,16 @@ class Parking:
             self._waste_bytes = 0
             size = 0
             for name in self.names():
-                data = b"".join(
-                    [
-                        await self._encoded(state) or self._record_of(self._recorded.get((name, state.fence)))
-                        for state in self.of(name)
-                    ]
-                )
-                file.append(data)
-                size += len(data)
+                for state in self.of(name):
+                    record = await self._encoded(folder, state)
+                    if not record and (earlier := self._recorded.get((name, state.fence))):
+                        record = _record_of(folder, earlier)
+                    file.append(record)
+                    size += len(record)
                 if size >= ENCODED_BYTES:
                     size = 0
                     await asyncio.sleep(0)
-            await self._append(file, self._unwritten)
+            await self._append(folder, file)
         except BaseException:
             file.close()
             with suppress(OSError):  # it may have filled the disk
@@ -429,32 +414,29 @@ class Parking:
         self._file = file
         await disk.sync_dir(DIRECTORY)
 
-    async def _remove(self, disk: Disk) -> None:
+    async def _remove(self, folder: StateFolder) -> None:
         """Remove the file, because nothing is parked any more."""
         self.close()
         self._unwritten.clear()
         self._waste_bytes = 0
-        await self._keep_damaged(disk)
-        if disk.exists(PATH):
-            disk.remove(PATH)
-            await disk.sync_dir(DIRECTORY)
+        await self._keep_damaged(folder)
+        if folder.disk.exists(PATH):
+            folder.disk.remove(PATH)
+            await folder.disk.sync_dir(DIRECTORY)
 
-    async def _keep_damaged(self, disk: Disk) -> None:
+    async def _keep_damaged(self, folder: StateFolder) -> None:
         """Copy a damaged file before it is replaced."""
         if not self._damaged:
             return
-        assert self._files is not None
         if self._keeps_files:
-            self._files.keep_unused()
+            folder.keep_unused()
             self._keeps_files = False
-        await write_file(disk, f"{PATH}.damaged", self._damaged)
+        await write_file(folder.disk, f"{PATH}.damaged", self._damaged)
         self._damaged = b""
 
-    def _load(self, disk: Disk) -> None:
-        if not disk.exists(PATH):
-            return
+    def _load(self, folder: StateFolder) -> None:
+        disk = folder.disk
         data = read_file(disk, PATH)
-        assert self._files is not None
         cut_off = False
         found: dict[Key, tuple[ParkedState, Files]] = {}
         try:
@@ -472,9 +454,10 @@ class Parking:
                 error,
                 disk.describe(PATH),
             )
-        for state, files in found.values():
+        for state, (own, shared) in found.values():
             try:
-                self.add(self._completed(state, files))
+                whole = replace(state, data=folder.read(own)) if own else state
+                self.add(replace(whole, shared=folder.read(shared)) if shared else whole)
             except DecodeError as error:
                 self._damaged, cut_off = data, False
                 log.error(
@@ -487,10 +470,8 @@ class Parking:
         self._recorded = dict(self._large)
         # Nothing relies on a record that a loss of power has cut off, or on its file.
         self.has_lost_states = bool(self._damaged) and (not cut_off or _ends_with_record(data))
-        self._keeps_files = self.has_lost_states and self._files.any_unused()
+        self._keeps_files = self.has_lost_states and folder.any_unused()
 
-    def _completed(self, state: ParkedState, files: Files) -> ParkedState:
-        """The state with what is in its files. Raises `DecodeError`."""
-        assert self._files is not None
-        data = self._files.read(files[0]) if files[0] else state.data
-        return replace(state, data=data, shared=self._files.read(files[1]) if files[1] else state.shared)
+
+def _record_of(folder: StateFolder, state: ParkedState) -> bytes:
+    return encode_parked(state, (folder.of(state.data), folder.of(state.shared or b"")))

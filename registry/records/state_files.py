@@ -54,11 +54,11 @@ async def write_file(disk: Disk, path: str, data: bytes) -> int:
     return checksum
 
 
-class StateFiles:
+class StateFolder:
     """The files of one node. Records that have the same `bytes` object share a file."""
 
     def __init__(self, disk: Disk) -> None:
-        self._disk = disk
+        self.disk = disk
         # By `id`, because to hash or compare a state takes as long as to copy it.
         self._written: dict[int, tuple[bytes, StateFile]] = {}
         self._failed: dict[int, bytes] = {}  # also by `id`
@@ -80,13 +80,11 @@ class StateFiles:
             path = StateFile(self._last, 0).path
             self._paths.append(path)
             try:
-                self._written[id(data)] = (
-                    data,
-                    StateFile(self._last, await write_file(self._disk, path, data)),
-                )
+                checksum = await write_file(self.disk, path, data)
             except OSError:
                 self._failed[id(data)] = data
                 raise
+            self._written[id(data)] = data, StateFile(self._last, checksum)
         return self.of(data)
 
     def try_again(self) -> None:
@@ -97,9 +95,9 @@ class StateFiles:
         for data, known in self._written.values():
             if known == wanted:
                 return data
-        if not self._disk.exists(wanted.path):
+        if not self.disk.exists(wanted.path):
             raise DecodeError(f"{wanted.path} is missing")
-        data = read_file(self._disk, wanted.path)
+        data = read_file(self.disk, wanted.path)
         if crc32c.crc32c(data) != wanted.checksum:
             raise DecodeError(f"the checksum of {wanted.path} is wrong")
         self._written[id(data)] = data, wanted
@@ -111,12 +109,12 @@ class StateFiles:
         self._written = {id(data): self._written[id(data)] for data in states if id(data) in self._written}
         unused = self._take_unused()
         for path in unused:
-            with closing(self._disk.open(path)) as file:
+            with closing(self.disk.open(path)) as file:
                 # Freeing a large file in one step would block the loop.
                 for size in reversed(range(0, file.size(), SYNC_BYTES)):
                     file.truncate(size)
                     await asyncio.sleep(0)
-            self._disk.remove(path)
+            self.disk.remove(path)
         return bool(unused)
 
     def any_unused(self) -> bool:
@@ -125,10 +123,10 @@ class StateFiles:
     def keep_unused(self) -> None:
         """Rename the files that were not read, because they or their records are damaged. Raises `OSError`."""
         for path in self._take_unused():
-            self._disk.rename(path, f"{path}.damaged")
+            self.disk.rename(path, f"{path}.damaged")
 
     def _take_unused(self) -> list[str]:
         used = dict.fromkeys(file.path for _, file in self._written.values())
-        unused = [path for path in self._paths if path not in used and self._disk.exists(path)]
+        unused = [path for path in self._paths if path not in used and self.disk.exists(path)]
         self._paths = list(used)
         return unused

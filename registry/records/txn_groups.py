@@ -4,7 +4,7 @@ When a node has died, thousands of singletons need new assignments and new owner
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -53,7 +53,7 @@ class TxnGroups:
         self._store = store
         self._start = start
         self._waiting: dict[float | None, deque[_Txn]] = {}
-        self._under_way: dict[float | None, int] = {}
+        self._under_way: Counter[float | None] = Counter()
         self._backlog = Backlog(clock, RESULTS_AT_ONCE)
 
     async def txn(
@@ -72,8 +72,8 @@ class TxnGroups:
         result: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
         waiting = self._waiting.setdefault(timeout_s, deque())
         waiting.append(_Txn(tuple(if_), tuple(then), tuple(else_), session, result))
-        if self._under_way.get(timeout_s, 0) < UNDER_WAY:
-            self._under_way[timeout_s] = self._under_way.get(timeout_s, 0) + 1
+        if self._under_way[timeout_s] < UNDER_WAY:
+            self._under_way[timeout_s] += 1
             self._start(self._run(waiting, timeout_s))
         return await result
 
@@ -104,11 +104,9 @@ class TxnGroups:
             if txn.result.done():  # or its caller was cancelled
                 waiting.popleft()
                 continue
-            guards, ops, size_bytes = (
-                guards + len(txn.if_),
-                ops + len(txn.then),
-                size_bytes + txn.size_bytes(),
-            )
+            guards += len(txn.if_)
+            ops += len(txn.then)
+            size_bytes += txn.size_bytes()
             keys = txn.written()
             if group and (
                 max(guards, ops) > OPS_LIMIT or size_bytes > GROUP_BYTES or not written.isdisjoint(keys)

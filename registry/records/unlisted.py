@@ -4,19 +4,14 @@ Each file is one record: length, CRC-32C, and `[name, fence, node, state]`. That
 last fences whose states had reached the next owner. The conversion of a data directory keeps those lists under `RECEIVED`.
 """
 
-import struct
-
-import crc32c
-
 from quorate.core import DecodeError, Disk, unpack
 
-from .parking import ParkedState
+from .parking import HEAD, ParkedState, framed
 from .state_files import DIRECTORY
 from .state_files import read_file as read_file  # noqa: PLC0414 -- for the readers of these files
 
 RECEIVED = b"su/"
 _SUFFIX = ".parked"
-_HEAD = struct.Struct(">II")
 
 
 def unlisted_paths(disk: Disk) -> list[str]:
@@ -26,8 +21,8 @@ def unlisted_paths(disk: Disk) -> list[str]:
 
 def decode_unlisted(data: bytes) -> ParkedState:
     """Raises `DecodeError`."""
-    body = data[_HEAD.size :]
-    if data[: _HEAD.size] != _HEAD.pack(len(body), crc32c.crc32c(body)):
+    body = data[HEAD.size :]
+    if data != framed(body):
         raise DecodeError("its length or its checksum is wrong")
     match unpack(body):
         case [bytes(name), int(fence), str(node), bytes(state)]:
