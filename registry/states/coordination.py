@@ -26,6 +26,7 @@ from quorate.registry.records.keys import PARTS, sized
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .port import Changes, Fence, stale
+from .records import fence_in
 
 BUCKETS = 64  # another number would lose parts
 
@@ -44,7 +45,7 @@ class CoordinationStates:
         return self._store.peek(_head(owner)).value is not None
 
     async def fence(self, owner: bytes) -> Fence | None:
-        return _fence_in(await self._store.get(_head(owner)))
+        return fence_in(await self._store.get(_head(owner)))
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
         buckets = await self._store.range(_head(owner) + sized(key))
@@ -59,15 +60,16 @@ class CoordinationStates:
         found = [self._store.peek(path).value for path in paths]
         fresh = False  # whether `found` is from the store itself, not from this node's copy
         while True:
-            last = _fence_in(found[0])
+            last = fence_in(found[0])
             # Without a fence, the owner was deleted.
             refused = bool(changes) if last is None else last > fence
             if refused and fresh:
                 raise stale(self, fence)
-            then: list[Op] = [] if refused else [Put(head, fence.text().encode())]
-            for path, bucket in zip(touched if then else (), found[1:], strict=False):
-                then.append(_changed(path, bucket, touched[path]))
-            guard = [unchanged(path, _revision(item)) for path, item in zip(paths, found, strict=True)]
+            then: list[Op] = []  # with a refusal, the transaction only checks this node's copy
+            if not refused:
+                then.append(Put(head, fence.text().encode()))
+                then += map(_changed, touched, found[1:], touched.values())
+            guard = map(unchanged, paths, [item.mod_revision if item else 0 for item in found])
             try:
                 result = await self._groups.txn(self._store.session.id, guard, then, map(Get, paths))
             except TooLarge as error:
@@ -79,7 +81,7 @@ class CoordinationStates:
     async def delete(self, owner: bytes, fence: Fence) -> None:
         head = _head(owner)
         while items := await self._store.range(head):
-            if (last := _fence_in(items[0])) is not None and last > fence:
+            if (last := fence_in(items[0])) is not None and last > fence:
                 raise stale(self, fence)
             some = [Delete(item.key) for item in items[-OPS_LIMIT:]]  # the fence goes last
             await self._store.txn([unchanged(head, items[0].mod_revision)], some)
@@ -90,14 +92,6 @@ class CoordinationStates:
 
 def _head(owner: bytes) -> bytes:
     return PARTS + sized(owner)
-
-
-def _revision(item: KeyValue | None) -> int:
-    return 0 if item is None else item.mod_revision
-
-
-def _fence_in(item: KeyValue | None) -> Fence | None:
-    return None if item is None else Fence.parse(item.value.decode())
 
 
 def _parts_in(bucket: KeyValue | None) -> dict[bytes, bytes]:

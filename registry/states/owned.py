@@ -30,7 +30,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 from .checked import Adapted, CheckedStore
 from .coordination import CoordinationStates
 from .port import Changes, Erasure, Fence, StateStore
-from .records import Stored
+from .records import Stored, fence_in
 from .tenancy import Tenancy
 from .voters import VoterStates
 
@@ -111,13 +111,11 @@ class Stores:
             )
 
 
+@dataclass(eq=False, slots=True)
 class Pending(Generic[T]):
     """An operation that goes on whether or not anybody awaits its result."""
 
-    __slots__ = ("_task",)
-
-    def __init__(self, task: "asyncio.Task[T | Exception]") -> None:
-        self._task = task
+    _task: "asyncio.Task[T | Exception]"
 
     async def result(self) -> T:
         outcome = self._task.result() if self._task.done() else await asyncio.shield(self._task)
@@ -152,7 +150,7 @@ class Owned:
 
     # States
 
-    def load(self, key: bytes) -> Pending[tuple[Any, dict[bytes, bytes]]]:
+    def load(self, key: bytes) -> Pending[tuple[Loaded, dict[bytes, bytes]]]:
         """Read a state, and a token for its changes. The result also raises `StateUnavailable` and `StaleFence`."""
 
         async def attempt() -> tuple[Loaded, dict[bytes, bytes]]:
@@ -172,7 +170,7 @@ class Owned:
 
         return self.run(attempt)
 
-    async def save(self, key: bytes, token: Any, changes: Changes) -> None:
+    async def save(self, key: bytes, token: Loaded, changes: Changes) -> None:
         """Change a state that was loaded. For use inside `run`. After a `StaleFence`, the state has to be loaded again."""
         if token.parts is not None:
             again, parts = await self._load(key)
@@ -243,7 +241,7 @@ class Owned:
             return Loaded(0, parts), parts
         if self._record is not None and self._in_use is None:  # it is the state of a removed singleton
             return await self._load(key)
-        if not self._stored().store:  # so that a removal deletes the state
+        if not Stored.decode(self._record).store:  # so that a removal deletes the state
             await self._write_record(Stored(last.era + 1, database.name, only_read=True))
         return Loaded(0, parts), parts
 
@@ -253,15 +251,15 @@ class Owned:
         if tenancy is not None:
             await tenancy.require(self.name)
         await self._delete_removed()
-        last, stored = await states.fence(self.name), self._stored()
+        last, stored = await states.fence(self.name), Stored.decode(self._record)
         first = not stored.store or stored.only_read
         if not first and (stored.store != states.name or last is None or last.era < stored.era):
             raise StateUnavailable(
                 f"its state was kept in {stored.store}, but this node's store ({states.name}) does not have it. Give all nodes the "
                 "same `states`. If it was moved or is lost, run `quorate accept-states`"
             )
-        if not self._claims and self._in_use is not None and self._in_use.value:
-            self._went_back(last, Fence.parse(self._in_use.value.decode()))
+        if not self._claims and (marked := fence_in(self._in_use)):
+            self._went_back(last, marked)
         era = stored.era
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._ownership(), self._writes)))
@@ -321,7 +319,7 @@ class Owned:
         """Read all reminders. For use inside `run`."""
         await self._delete_removed()
         if self._in_use is None:
-            await self._write_record(self._stored())
+            await self._write_record(Stored.decode(self._record))
         await self.save_reminders({})
         return await self._stores.reminders.load(reminders_of(self.name), b"")
 
@@ -363,14 +361,12 @@ class Owned:
         self._writes += 1
         return Fence(era, self._ownership(), self._writes)
 
-    def _stored(self) -> Stored:
-        return Stored.decode(self._record)
-
     async def _delete_removed(self) -> None:
         """If an earlier singleton of this name was removed, and what it has stored is still there, delete that."""
         if self._record is not None and self._in_use is None:
-            await self._stores.delete(self.name, self._stored(), self._ownership())
-            await self._write_record(Stored(self._stored().era))
+            stored = Stored.decode(self._record)
+            await self._stores.delete(self.name, stored, self._ownership())
+            await self._write_record(Stored(stored.era))
 
     async def _write_record(self, stored: Stored) -> None:
         """Raises `ClaimLost`, and `StoreError`."""

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from quorate.consensus import KeyValue
 from quorate.core import pack, unpack
 
+from .port import Fence
+
 CLUSTER_ID = b"sb/"
 
 
@@ -31,3 +33,7 @@ class Stored:
     @classmethod
     def decode(cls, item: KeyValue | None) -> "Stored":
         return cls() if item is None else cls(*unpack(item.value)[:3])
+
+
+def fence_in(item: KeyValue | None) -> Fence | None:
+    return Fence.parse(item.value.decode()) if item and item.value else None

@@ -39,7 +39,8 @@ class Sweeper:
         if self._stores.tenancy is not None:
             self._stores.tenancy.open()
         self._watch = self._store.watch(IN_USE, self._changed)
-        Backlog(self._stores.clock).add(self._found, self._store.peek_range(STORED).value)
+        found = self._store.peek_range(STORED).value
+        Backlog(self._stores.clock).add(lambda item: self._consider(item.key.removeprefix(STORED)), found)
 
     def close(self) -> None:
         if self._watch is not None:
@@ -68,9 +69,6 @@ class Sweeper:
         for event in events:
             if event.now is None:
                 self._consider(event.key.removeprefix(IN_USE))
-
-    def _found(self, item: KeyValue) -> None:
-        self._consider(item.key.removeprefix(STORED))
 
     def _consider(self, name: bytes) -> None:
         if self._watch is not None and self._left(name) is not None:

@@ -20,7 +20,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import Any
 
 from quorate.consensus import MemoryStore, NoQuorum, Put, Store, absent
@@ -136,7 +136,7 @@ class Tenancy:
         """Whether the database knows owners that this cluster has stored there."""
         items = await self._store.range(STORED)
         used = (item for item in items if Stored.decode(item).store == self.database.name)
-        for _, item in zip(range(SAMPLE), used, strict=False):
+        for item in islice(used, SAMPLE):
             if await self.database.fence(item.key.removeprefix(STORED)) is not None:
                 return True
         return False

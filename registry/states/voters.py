@@ -12,8 +12,9 @@ Invariants:
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Any
@@ -27,6 +28,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 from . import journal, replica
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
 from .port import Changes, Erasure, Fence, stale
+from .records import fence_in
 from .replica import Mark, Page
 from .sqlite import Database
 
@@ -38,21 +40,15 @@ SILENT_S = 30.0  # for which a replica that has sent no page is asked last
 _PROGRESS, _PAGE = "quorate.states.progress", "quorate.states.page"  # services of a node
 
 
+@dataclass(eq=False)
 class Replicas:
     """Asks the replicas of a cluster. `cluster()` is its id, and `keepers()` are the nodes that are known to keep its log."""
 
-    def __init__(
-        self,
-        node: ProcessNode,
-        store: Store,
-        cluster: Callable[[], bytes],
-        keepers: Callable[[], Sequence[str]],
-    ) -> None:
-        self.node = node
-        self.store = store
-        self.cluster = cluster
-        self.keepers = keepers
-        self._silent: dict[str, float] = {}  # nodes that are asked last, and until when
+    node: ProcessNode
+    store: Store
+    cluster: Callable[[], bytes]
+    keepers: Callable[[], Sequence[str]]
+    _silent: dict[str, float] = field(default_factory=dict)  # nodes that are asked last, and until when
 
     def floor(self) -> int:
         """The floor in this node's copy of the store."""
@@ -112,8 +108,7 @@ class VoterStates:
     # The port
 
     async def fence(self, owner: bytes) -> Fence | None:
-        item = await self._store.get(FENCES + owner)
-        return None if item is None else Fence.parse(item.value.decode())
+        return fence_in(await self._store.get(FENCES + owner))
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
         prefix = sized(owner) + sized(key)
@@ -162,7 +157,7 @@ class VoterStates:
             self._journal_bytes += len(record) + journal.RECORD_BYTES
         key = FENCES + owner
         head = self._store.peek(key).value  # if it is out of date, the fence is only higher
-        while head is None or Fence.parse(head.value.decode()) <= fence:
+        while (last := fence_in(head)) is None or last <= fence:
             revision = 0 if head is None else head.mod_revision
             then: list[Op] = [Put(key, fence.text().encode())]
             if record is not None:
@@ -288,9 +283,7 @@ class VoterStates:
             await store.txn([unchanged(FLOOR, item.mod_revision if item else 0)], raised)
         floor = self._replicas.floor()
         old = [Delete(one.key) for one in store.peek_range(RECORDS).value if one.mod_revision <= floor]
-        deletions: list[Awaitable[object]] = [
-            store.txn([], old[start : start + OPS_LIMIT]) for start in range(0, len(old), OPS_LIMIT)
-        ]
+        deletions = [store.txn([], old[start : start + OPS_LIMIT]) for start in range(0, len(old), OPS_LIMIT)]
         await asyncio.gather(*deletions, return_exceptions=True)  # what is left is deleted in the next round
 
 
