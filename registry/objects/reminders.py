@@ -7,7 +7,6 @@ A reminder that is replaced while its method runs, or by a start after it has co
 (`OWED`) until it was handled.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -15,7 +14,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from math import floor, inf
 
-from quorate.core import Backlog, Clock, Exit, Timer, TooLarge, pack, unpack
+from quorate.core import Backlog, Clock, Exit, Timer, TooLarge, backoff_s, pack, slices, unpack
 from quorate.registry.states.owned import Owned, Pending
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
@@ -77,8 +76,9 @@ class Reminder:
 
     def postponed(self, now: float) -> "Reminder":
         """What replaces it after a failure."""
-        delay_s = min(MAX_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.tries, 16))
-        return replace(self, tries=self.tries + 1, until=now + delay_s)
+        return replace(
+            self, tries=self.tries + 1, until=now + backoff_s(self.tries, FIRST_DELAY_S, MAX_DELAY_S)
+        )
 
     def encode(self, name: str) -> bytes:
         """The record of the reminder under this name. One that is owed does not repeat."""
@@ -110,14 +110,12 @@ class Unsaved(Exit):
     """Ends a process that could not save the changes of its message. So that message does not count as handled."""
 
 
+@dataclass(eq=False, slots=True)
 class Due:
     """The message that a reminder is due. It also receives the reply."""
 
-    __slots__ = ("reminder", "reminders")
-
-    def __init__(self, reminders: "Reminders", reminder: Reminder) -> None:
-        self.reminders = reminders
-        self.reminder = reminder
+    reminders: "Reminders"
+    reminder: Reminder
 
     @property
     def current(self) -> bool:
@@ -216,14 +214,11 @@ class Reminders:
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
         """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any."""
-        if self._loading is None:
-            return None
-        return self._change(
-            key,
-            lambda: {
-                one: None for one in self._by_key.get(key, {}) if name in (None, one.removesuffix(OWED))
-            },
-        )
+
+        def changes() -> dict[str, None]:
+            return {one: None for one in self._by_key.get(key, {}) if name in (None, one.removesuffix(OWED))}
+
+        return None if self._loading is None else self._change(key, changes)
 
     # For deliveries
 
@@ -239,17 +234,18 @@ class Reminders:
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
         self._under_way.pop(reminder, None)
         if failed and self.is_current(reminder) and not reminder.waits:
-            self._try_again(reminder)
+            later = reminder.postponed(self._clock.wall())
+            reminder.tries, reminder.until = later.tries, later.until
+            self._schedule(reminder)
         self._arm()
 
     # Internal
 
     async def _load(self) -> None:
-        for number, (part, data) in enumerate((await self._owned.load_reminders()).items(), 1):
-            key, name = unpack(part)
-            self._put(key, name, Reminder(key, name, *unpack(data)[:7]))
-            if number % AT_ONCE == 0:
-                await asyncio.sleep(0)
+        async for some in slices((await self._owned.load_reminders()).items(), AT_ONCE):
+            for part, data in some:
+                key, name = unpack(part)
+                self._put(key, name, Reminder(key, name, *unpack(data)[:7]))
 
     def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> Pending[None]:
         """Store `changes()`, which is called after all earlier changes were made."""
@@ -278,11 +274,6 @@ class Reminders:
         if len(self._heap) > 2 * self._count + UNDER_WAY:
             self._heap = [entry for entry in self._heap if self.is_current(entry[2])]
             heapify(self._heap)
-
-    def _try_again(self, reminder: Reminder) -> None:
-        later = reminder.postponed(self._clock.wall())
-        reminder.tries, reminder.until = later.tries, later.until
-        self._schedule(reminder)
 
     def _schedule(self, reminder: Reminder) -> None:
         reminder.waits = True

@@ -24,9 +24,8 @@ Missed = Literal["skip", "once", "all"]
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 CLOCKS_S = 3600.0  # by which the clocks of two nodes may differ
-SET_BACK_S = (
-    60.0  # by which this node's clock may be set back before a job that keeps no record goes by the new time
-)
+# By this much, this node's clock may be set back before a job that keeps no record goes by the new time.
+SET_BACK_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,9 +184,8 @@ class Timetable:
         self.recorded = recorded
         self._schedule = schedule
         self._limit_s = SET_BACK_S if schedule.missed == "skip" else CLOCKS_S
-        self._last = (
-            recorded  # below `recorded` while this clock is so far behind that the job goes by it alone
-        )
+        # Below `recorded` while this clock is so far behind that the job goes by it alone.
+        self._last = recorded
         self._at = schedule.next(recorded, now)
 
     def next(self, now: float) -> float:

@@ -4,18 +4,17 @@ Its parts are named `<name>` for a value, and `<name>\\0<encoded key>` for a row
 returns a copy, and what is in memory is what will be stored.
 """
 
-import asyncio
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
-from itertools import islice
+from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from quorate.core import Clock, Codec, QuorateError, Timer
+from quorate.core import Clock, Codec, QuorateError, Timer, slices
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.states.owned import FINAL, Owned, Pending
+from quorate.registry.states.owned import FINAL, Loaded, Owned, Pending
 
 from .copies import Copies, can_change
 
@@ -25,13 +24,11 @@ REPORTED_LIMIT = 16  # names whose lost changes an object remembers having repor
 VERSION = b"\0version"
 
 
+@dataclass(eq=False, slots=True)
 class Message:
     """Stands for one message while it is handled."""
 
-    __slots__ = ("over",)
-
-    def __init__(self) -> None:
-        self.over = False
+    over: bool = False
 
 
 CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
@@ -164,7 +161,7 @@ class StoredState:
         self._on_refusal = on_refusal
         self._owned = owned
         self._key = key
-        self._era = 0
+        self._token: Loaded  # set by `_load`
         self._codec = codec
         self._clock = clock
         self._alive = alive
@@ -265,13 +262,10 @@ class StoredState:
     # For `Durable`
 
     async def _load(self) -> None:
-        self._era, loaded = await self._owned.load(self._key).result()
-        parts = iter(loaded.items())
-        while some := list(islice(parts, AT_ONCE)):
+        self._token, loaded = await self._owned.load(self._key).result()
+        async for some in slices(loaded.items(), AT_ONCE):
             for part, data in some:
                 self._set(part, data)
-            if len(some) == AT_ONCE:
-                await asyncio.sleep(0)
 
     def _version(self) -> int | None:
         """None if nothing is stored."""
@@ -388,7 +382,7 @@ class StoredState:
     def _save_unasked(self) -> None:
         self._timer = None
         if self._changing and self._alive():  # the changes of a message belong together
-            self._timer = self._clock.call_later(SAVE_S, self._save_unasked)
+            self._save_later()
         else:
             self._write()
 
@@ -410,7 +404,7 @@ class StoredState:
             if self._refused:  # these changes depend on those that were refused
                 return
             try:
-                await self._owned.save(self._key, self._era, changes)
+                await self._owned.save(self._key, self._token, changes)
             except FINAL as error:
                 self._failure, self._refused = error, True
                 if self._owned.lasts() and self._alive() and not self._closed:
