@@ -1,7 +1,8 @@
 """The Python function calls of one operation: `python -m benchmarks calls`. Unlike a time, a count hardly depends on the machine.
 
 A voter and a member run in this process, so a count includes both sides. Each resumption of a coroutine counts as a call. A figure is
-the least of many operations, because timers add calls to some of them, and to most on a busy machine.
+the least of many operations, because timers add calls to some of them. On a very busy machine they add to all, so the test of
+the budgets counts in a simulation.
 """
 
 import sys
@@ -20,6 +21,7 @@ from .singletons import COOKIE, Cell, Plain
 from .table import Row
 
 WARM_UP, COUNTED = 10, 100  # operations
+NOT_COUNTED = ("benchmarks.", "quorate.jepsen_like.")  # modules
 BUDGETS = {
     "local call to a singleton": 20,
     "local call to an entity": 24,
@@ -34,11 +36,11 @@ class Account(quorate.Durable):
 
 
 async def function_calls(operation: Callable[[], Awaitable[object]]) -> float:
-    """How many functions the operation calls, besides those of the benchmarks."""
+    """How many functions the operation calls, besides those of the benchmarks and the simulation."""
     counts: list[int] = []
 
     def observe(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_globals.get("__package__") != __package__:
+        if event == "call" and not frame.f_globals.get("__name__", "").startswith(NOT_COUNTED):
             counts[-1] += 1
 
     for _ in range(WARM_UP + COUNTED):
