@@ -25,7 +25,6 @@ from quorate.registry.records.singleton_records import Owner
 from .route_machine import RoutedMessage
 
 OWNERSHIPS_LIMIT = 8  # past ones kept per name to forward from: no message is on its way for that many moves
-CONFIRMED = 0  # the token of a flush that needs no reply
 
 
 @record(frozen=True, slots=True)

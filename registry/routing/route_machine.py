@@ -14,6 +14,9 @@ message that may have been handled is never sent again.
                that were sent. Once it is answered, each of them has reached the owner that answered, or was returned
     CUT        there is no link with the owner's host, but the store still names it as the owner: messages are held
 
+The new owner's reply to a flush may overtake the former owner's replies to calls. So if calls are still in flight, the route sends
+the former host a flush for `NO_FENCE`, which that host answers itself. If its link is lost before that answer, these calls fail.
+
 Every method returns the effects to perform, in order.
 """
 
@@ -26,6 +29,8 @@ from quorate.core import Pid, record
 from quorate.registry.records.singleton_records import Owner
 
 FLUSHES = 20  # without a reply, before a route gives up the old path if there is a new owner
+CONFIRMED = 0  # the token of a flush that needs no reply
+NO_FENCE = 0  # no ownership has it
 HELD_LIMIT = 10_000  # messages; the proxy refuses more than that
 HELD_LIMIT_BYTES = 64 * 1024 * 1024
 
@@ -96,6 +101,7 @@ class Route:
         "_bounced",
         "_dead",
         "_flushes",
+        "_former",
         "_held",
         "_in_flight",
         "_label",
@@ -141,6 +147,8 @@ class Route:
         self._bounced: dict[int, RoutedMessage] = {}
         # By sequence: calls that were sent and have no reply yet.
         self._in_flight: dict[int, RoutedMessage] = {}
+        # By former host: replies up to this sequence may still be on their way from there.
+        self._former: dict[Pid, int] = {}
 
     @property
     def phase(self) -> Phase:
@@ -251,9 +259,13 @@ class Route:
         Replies to calls up to the sequence `torn`, or these calls themselves, may be lost. If not `alive`,
         that ownership has ended, and the messages that it did not handle were returned before this reply.
         """
+        if owner.fence == NO_FENCE:
+            if self._former.get(owner.host) == token:
+                del self._former[owner.host]
+            return []
         if self._phase is not Phase.SWITCHING or token != self._token:
             return []
-        effects = self._fail_calls(torn)
+        effects = self._fail_calls(torn) + self._leave_for(owner)
         if not alive:
             self._dead = max(self._dead, owner.fence)
             return effects + self._settle()
@@ -271,11 +283,15 @@ class Route:
 
     # Events from links
 
-    def host_down(self, host: Pid) -> list[Effect]:
-        """The link to this host is lost. Messages to it, and their replies, may be lost."""
-        if not self._sending() or self._label is None or self._label.host != host:
-            return []
-        return self._start_over(0 if self._owner_is_label() else self._label.fence)
+    def host_down(self, *hosts: Pid) -> list[Effect]:
+        """The links to these hosts are lost. Messages to them, and their replies, may be lost."""
+        effects: list[Effect] = []
+        for host in hosts:
+            if host in self._former:
+                effects += self._fail_calls(self._former.pop(host))
+        if not self._sending() or self._label is None or self._label.host not in hosts:
+            return effects
+        return effects + self._start_over(0 if self._owner_is_label() else self._label.fence)
 
     def host_up(self, host: Pid) -> list[Effect]:
         """This host is reachable (again)."""
@@ -351,6 +367,16 @@ class Route:
         self._meet_owner()
         over = self._owner_revision if self._owner is None else self._owner.fence - 1
         return SendFlush(self._label, self._token, over)
+
+    def _leave_for(self, owner: Owner) -> list[Effect]:
+        """The flush has reached `owner`. The confirmation comes last, because the former host may stop when it has that."""
+        former, effects = self._label, list[Effect]()
+        if former is None or former == owner:
+            return []
+        if self._in_flight and former.host != owner.host:
+            self._former[former.host] = self._sequence
+            effects.append(SendFlush(Owner(former.host, NO_FENCE), self._sequence, 0))
+        return [*effects, SendFlush(former, CONFIRMED, 0)]
 
     def _meet_owner(self) -> None:
         """Have a link made with the present owner, which may be unable to dial this node in order to reply."""

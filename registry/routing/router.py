@@ -51,7 +51,7 @@ from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
 
-from .delivery_machine import CONFIRMED, Bounce, Envelope, Flush, Flushed, Lost
+from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
 from .direct import Encoding, FindLocal, serve
 from .lost_links import LostLinks
 from .messages import (
@@ -375,9 +375,8 @@ class SingletonProxy:
 
     def report_lost_links(self) -> None:
         """Notify the route of links that were lost. This must come before any other event, but need not be at once."""
-        lost = self.router.lost_links.take(self.name)
-        if lost and (owner := self.route.label) is not None and owner.host in lost:
-            self.perform(self.route.host_down(owner.host))
+        if lost := self.router.lost_links.take(self.name):
+            self.perform(self.route.host_down(*lost))
 
     def message_arrived(self, item: object) -> None:
         self.report_lost_links()
@@ -392,12 +391,7 @@ class SingletonProxy:
             pending.content = message.body
             self.perform(route.bounced(RoutedMessage(message.sequence, pending, message.call)))
         elif isinstance(item, Flushed):
-            before, waited = route.label, route.phase is Phase.SWITCHING
             self.perform(route.flushed(item.token, item.owner, item.torn, alive=item.alive))
-            answered = waited and (route.phase is not Phase.SWITCHING or route.label != before)
-            if answered and before is not None and before != item.owner:
-                last = Flush(self.router.transport.pid, before.fence, CONFIRMED)
-                self.router.transport.send(before.host, self.name, last)
             # Calls have moved there, perhaps without a message from here.
             if item.alive and route.label == item.owner:
                 self.router.transport.watch(item.owner.host)

@@ -16,7 +16,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing import delivery_machine as d
-from quorate.registry.routing.delivery_machine import CONFIRMED, Delivery, Envelope, Flush
+from quorate.registry.routing.delivery_machine import Delivery, Envelope, Flush
 from quorate.registry.routing.messages import (
     ENTITY,
     MESSAGE,
@@ -26,6 +26,7 @@ from quorate.registry.routing.messages import (
     size_of,
     unpack_content,
 )
+from quorate.registry.routing.route_machine import CONFIRMED
 from quorate.registry.shards.message import Origin
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site

@@ -239,9 +239,7 @@ class World:
             self.channels[here, there].clear()
         for here, there in ((a, b), (b, a)):
             self.delivered(here, self.delivery[here].host_down(host_of(there)))
-            label = self.route[here].label
-            if label is not None and label.host == host_of(there):  # it watches no other host
-                self.routed(here, self.route[here].host_down(host_of(there)))
+            self.routed(here, self.route[here].host_down(host_of(there)))
 
     def heal(self, a: int, b: int) -> None:
         if not self.linked(a, b):

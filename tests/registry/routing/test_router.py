@@ -151,6 +151,45 @@ def test_a_call_that_has_moved_with_its_singleton_fails_if_the_link_to_the_new_o
     run(main())
 
 
+@pytest.mark.parametrize("direct", [False, True])
+def test_a_call_fails_if_its_reply_is_lost_with_the_link_to_the_former_owner(
+    direct: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with Singles() as singles:
+            ref = await singles["c"].get(Name(Ledger, "x"), pin=singles.full("a"))
+            await singles.runs_on("x", "a")
+            if direct:
+                await ref.call(Ledger.add, 0)
+            end = singles.wire.ends[singles.full("a")]
+            send = end.send
+            monkeypatch.setattr(end, "send", lambda to, *frame: to == singles.full("c") or send(to, *frame))
+            call = asyncio.ensure_future(ref.within(None).call(Ledger.add, 1))
+            await turns(10)
+            await singles["c"].move("x", singles.full("b"))
+            await singles.runs_on("x", "b")
+            assert await answered(singles, ref) == 2
+            singles.wire.cut(singles.full("a"), singles.full("c"))
+            await singles.until(call.done, 1.0)
+            with pytest.raises(NodeDown):
+                await call
+
+    run(main())
+
+
+def test_a_call_that_has_moved_with_its_singleton_outlives_the_former_owner() -> None:
+    async def main() -> None:
+        async with Singles("bcd") as singles:
+            _, calls = await begin_two_calls(singles)
+            singles.wire.join_all()
+            await singles.soon(singles["c"].drain(10.0))
+            singles.kill("c")
+            assert not calls[1].done()
+            assert await singles.soon(calls[1]) == "done"
+
+    run(main())
+
+
 async def begin_two_calls(singles: Singles) -> tuple[Ref[Slow], list[asyncio.Task[str]]]:
     """Calls from d to a singleton on c, which moves to b before it begins the second one. d and b have no link."""
     Slow.clock = singles.clock

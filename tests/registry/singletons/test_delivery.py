@@ -3,7 +3,7 @@
 from quorate.core import Pid
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing.delivery_machine import Accept, Bounce, Delivery, Envelope, Forward, Lost
-from quorate.registry.routing.route_machine import Route, RoutedMessage, Send
+from quorate.registry.routing.route_machine import CONFIRMED, Route, RoutedMessage, Send, SendFlush
 
 A, B, ROUTER = Pid("a", 1, 1), Pid("b", 1, 1), Pid("c", 1, 1)
 OLD, NEW = Owner(A, 5), Owner(B, 9)
@@ -73,7 +73,10 @@ def test_nothing_goes_to_a_new_owner_before_the_present_flush_is_answered() -> N
     [flush] = route.owner_seen(NEW, NEW.fence)
     assert route.send("second", call=False) == []
     assert route.flushed(flush.token - 1, NEW, alive=True) == []
-    assert route.flushed(flush.token, NEW, alive=True) == [Send(NEW, RoutedMessage(2, "second", False))]
+    assert route.flushed(flush.token, NEW, alive=True) == [
+        SendFlush(OLD, CONFIRMED, 0),
+        Send(NEW, RoutedMessage(2, "second", False)),
+    ]
 
 
 def test_returned_messages_are_sent_again_in_their_first_order() -> None:
