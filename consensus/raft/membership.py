@@ -45,6 +45,8 @@ def quorum_value(configuration: Configuration, values: Mapping[NodeId, Value], m
 
     Raises `ValueError` for a configuration without voters.
     """
+    if configuration.voters and not configuration.outgoing:
+        return _majority_value(configuration.voters, values, missing)
     majorities = (configuration.voters, configuration.outgoing)
     return min(_majority_value(voters, values, missing) for voters in majorities if voters)
 

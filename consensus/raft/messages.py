@@ -171,27 +171,29 @@ def encode(message: Message, with_clock: bool = True) -> list[object]:
 
     Earlier versions cannot decode a `HeartbeatReply` that is encoded `with_clock`.
     """
-    match message:
-        case AppendRequest(term, round_, prev_index, prev_term, commit_index, entries):
+    term, round_ = message.term, message.round
+    match message:  # patterns that capture fields would take several times as long
+        case AppendRequest():
+            prev_index, prev_term, entries = message.prev_index, message.prev_term, message.entries
             runs = [[run.term, run.count] for run in entries.runs]
-            return [3, term, round_, prev_index, prev_term, commit_index, runs, entries.data]
-        case AppendReply(term, round_, success, index, hint_term):
-            return [4, term, round_, success, index, hint_term]
-        case Heartbeat(term, round_, commit_index):
-            return [5, term, round_, commit_index]
-        case HeartbeatReply(term, round_, commit_index, applied_index, clock_ms):
+            return [3, term, round_, prev_index, prev_term, message.commit_index, runs, entries.data]
+        case AppendReply():
+            return [4, term, round_, message.success, message.index, message.hint_term]
+        case Heartbeat():
+            return [5, term, round_, message.commit_index]
+        case HeartbeatReply():
             if with_clock:
-                return [10, term, round_, commit_index, applied_index, clock_ms]
-            return [6, term, round_, commit_index, applied_index]
-        case VoteRequest(term, round_, last_index, last_term, pre, transfer):
-            return [1, term, round_, last_index, last_term, pre, transfer]
-        case VoteReply(term, round_, granted, pre):
-            return [2, term, round_, granted, pre]
-        case SnapshotChunk(term, round_, meta, offset, data):
-            return [7, term, round_, _encode_meta(meta), offset, data]
-        case SnapshotReply(term, round_, accepted, index, offset):
-            return [8, term, round_, accepted, index, offset]
-        case TimeoutNow(term, round_):
+                return [10, term, round_, message.commit_index, message.applied_index, message.clock_ms]
+            return [6, term, round_, message.commit_index, message.applied_index]
+        case VoteRequest():
+            return [1, term, round_, message.last_index, message.last_term, message.pre, message.transfer]
+        case VoteReply():
+            return [2, term, round_, message.granted, message.pre]
+        case SnapshotChunk():
+            return [7, term, round_, _encode_meta(message.meta), message.offset, message.data]
+        case SnapshotReply():
+            return [8, term, round_, message.accepted, message.index, message.offset]
+        case TimeoutNow():
             return [9, term, round_]
 
 

@@ -405,10 +405,8 @@ class RaftStore(StoreClient):
         )
 
     def _receive_raft(self, peer: str, payload: bytes) -> None:
-        to, sender, cluster_id = (
-            payload[start : start + ID_BYTES] for start in range(0, 3 * ID_BYTES, ID_BYTES)
-        )
-        message = payload[3 * ID_BYTES :]
+        to, sender = payload[:ID_BYTES], payload[ID_BYTES : 2 * ID_BYTES]
+        cluster_id, message = payload[2 * ID_BYTES : 3 * ID_BYTES], payload[3 * ID_BYTES :]
         if (
             to == self._data_dir.dir_id
             and len(cluster_id) == ID_BYTES
