@@ -5,7 +5,6 @@ global simulated time, which all nodes share. The loop's `time()`, which users' 
 """
 
 from collections.abc import Callable
-from contextvars import Context
 from typing import Any
 
 from quorate.core import Timer
@@ -35,7 +34,7 @@ class SimClock:
 
     def monotonic(self) -> float:
         self.reads_monotonic += 1
-        return self._group.local(self._group.moment(self._loop.now))
+        return self._group.local(self._loop.now)
 
     def wall(self) -> float:
         self.reads_wall += 1
@@ -44,7 +43,7 @@ class SimClock:
     def call_later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> Timer:
         """Implement the port. The timer belongs to this boot, even if other code sets it: it waits while paused."""
         group = self._group
-        context = Context() if current_group() is group else group.context
+        context = group.bare_context.copy() if current_group() is group else group.context
         when = group.moment(self._loop.now)
         if delay_s > 0:
             when += max(LEAST_S, delay_s / group.rate) + self._loop.lateness()

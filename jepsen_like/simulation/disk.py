@@ -62,9 +62,11 @@ class _Inode:
 def _apply(content: bytearray, change: _Append | _Cut) -> None:
     if isinstance(change, _Cut):
         del content[change.size_bytes :]
-        return
-    content.extend(bytes(max(0, change.offset - len(content))))  # a hole reads as zeros
-    content[change.offset : change.offset + len(change.data)] = change.data
+    elif change.offset == len(content):
+        content += change.data  # an assignment to a slice would copy the data twice
+    else:
+        content.extend(bytes(max(0, change.offset - len(content))))  # a hole reads as zeros
+        content[change.offset : change.offset + len(change.data)] = change.data
 
 
 def _survivors(changes: list[_Append | _Cut], rng: Entropy, out_of_order: bool) -> list[_Append | _Cut]:
@@ -183,7 +185,7 @@ class SimFile:
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         self._require_open("read")
-        return bytes(self._inode.seen[offset : offset + size_bytes])
+        return bytes(memoryview(self._inode.seen)[offset : offset + size_bytes])
 
     def append(self, data: bytes) -> None:
         self._require_open("append")

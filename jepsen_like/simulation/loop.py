@@ -75,6 +75,7 @@ class Group:
         "_fuse",
         "_local",
         "_world",
+        "bare_context",
         "busy",
         "busy_until",
         "computed_s",
@@ -109,6 +110,8 @@ class Group:
         self._begins: Callable[[], object] | None = None  # called when the scheduled pause begins
         self.context: Context = copy_context()
         self.context.run(_GROUP.set, self)
+        self.bare_context = Context()  # has no variable but the group
+        self.bare_context.run(_GROUP.set, self)
 
     def light(self, callbacks: int, begins: Callable[[], object]) -> None:
         """Schedule a pause after this many more callbacks; `begins` is called when it begins."""
@@ -140,7 +143,9 @@ class Group:
         self.stopped = self.paused or self.ended or self._begins is not None
 
     def local(self, world_s: float) -> float:
-        """Return what its clock shows at a global time."""
+        """Return what its clock shows at its `moment` of a global time."""
+        if self.busy or self.busy_until - world_s > TURN_S:  # `moment`, without the cost of a call
+            world_s = self.busy_until
         return self._local + (world_s - self._world) * self.rate
 
     def world(self, local_s: float) -> float:
@@ -153,8 +158,7 @@ class Group:
 
     def set_rate(self, rate: float, world_s: float) -> None:
         """Change the rate of its clock from now on. Timers that are already set keep their global time."""
-        world_s = self.moment(world_s)
-        self._local, self._world, self.rate = self.local(world_s), world_s, rate
+        self._local, self._world, self.rate = self.local(world_s), self.moment(world_s), rate
 
 
 _GROUP: ContextVar[Group | None] = ContextVar("simulated process")  # if unset: the running callback's
@@ -203,7 +207,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         """The clock of the calling process, in seconds; global time if no process calls."""
         group = _GROUP.get(self.current)
-        return self.now if group is None else group.local(group.moment(self.now))
+        return self.now if group is None else group.local(self.now)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -227,9 +231,11 @@ class SimLoop(asyncio.BaseEventLoop):
         self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context | None
     ) -> events.TimerHandle:
         """Like `call_at`, but `when` is always global time."""
+        if context is None:
+            context = copy_context()
+        if _GROUP not in context:
+            context.run(_GROUP.set, _GROUP.get(self.current))
         handle = events.TimerHandle(when, callback, args, self, context)
-        if _GROUP not in handle._context:  # type: ignore[attr-defined]
-            self._adopt(handle)
         self._sequence += 1
         heapq.heappush(self._timers, (when, self._sequence, handle))
         handle._scheduled = True  # type: ignore[attr-defined]  # so that it reports its cancellation
@@ -238,14 +244,13 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> events.Handle:
+        if context is None:
+            context = copy_context()
+        if _GROUP not in context:
+            context.run(_GROUP.set, _GROUP.get(self.current))
         handle = events.Handle(callback, args, self, context)
-        if _GROUP not in handle._context:  # type: ignore[attr-defined]
-            self._adopt(handle)
         self._run_queue.append(handle)
         return handle
-
-    def _adopt(self, handle: events.Handle) -> None:
-        handle._context.run(_GROUP.set, _GROUP.get(self.current))  # type: ignore[attr-defined]
 
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -369,9 +374,11 @@ class SimLoop(asyncio.BaseEventLoop):
                 self._cancelled_timers -= 1
             else:
                 ready.append(handle)
-        if self.shuffler is not None and len(ready) > 1:
+        left = len(ready)
+        if left > 1 and self.shuffler is not None:
             self._shuffle()
-        for _ in range(len(ready)):
+        while left:  # most turns have one callback, for which a `range` is too expensive
+            left -= 1
             next_handle: Any = ready.popleft()
             if next_handle._cancelled:
                 continue
@@ -390,7 +397,10 @@ class SimLoop(asyncio.BaseEventLoop):
         self.events += 1
         self.current = group
         try:
-            handle._context.run(handle._callback, *handle._args)
+            if handle._args:
+                handle._context.run(handle._callback, *handle._args)
+            else:  # the usual case, and much faster without the unpacking
+                handle._context.run(handle._callback)
         except (SystemExit, KeyboardInterrupt):
             raise
         except BaseException as error:  # noqa: BLE001 -- as in every loop, the exception handler decides
@@ -401,7 +411,7 @@ class SimLoop(asyncio.BaseEventLoop):
             now, until = self.now, group.busy_until
             seconds = CALLBACK_S * group.slowness
             group.computed_s += seconds
-            group.busy_until = until = (max(now, until)) + seconds
+            group.busy_until = until = (until if until > now else now) + seconds  # noqa: FURB136 -- `max` is slow
             if until - now > TURN_S:
                 self._compute(group)
 
