@@ -129,24 +129,10 @@ class Delivery:
     `latest_router(node)` is the router of the last start of a node, according to the store, if it is known yet.
     """
 
-    __slots__ = (
-        "_followed",
-        "_forwarded",
-        "_latest_router",
-        "_me",
-        "_owned",
-        "_ownerships",
-        "_returned",
-        "_revision",
-        "_routers",
-        "_torn",
-        "_waiting",
-    )
-
     def __init__(self, me: Pid, latest_router: Callable[[str], Pid | None] = lambda _: None) -> None:
         self._me = me
         self._latest_router = latest_router
-        self._owned = 0
+        self.owned = 0  # the fence of the ownership that this host has, or 0
         self._revision = 0  # the host knows all owners up to this revision of the store
         # This host's ownerships, by fence: the present one, and those that have moved.
         self._ownerships: OrderedDict[int, _Ownership] = OrderedDict()
@@ -162,18 +148,13 @@ class Delivery:
         self._torn: dict[Pid, int] = {}  # by router: replies up to this sequence may be lost
 
     @property
-    def owned(self) -> int:
-        """The fence of the ownership that this host has, or 0."""
-        return self._owned
-
-    @property
     def waiting(self) -> bool:
         """Whether messages or flushes wait until this host knows more."""
         return bool(self._waiting)
 
     def senders(self) -> list[Pid]:
         """The routers that have sent something to the present ownership."""
-        ownership = self._ownerships.get(self._owned)
+        ownership = self._ownerships.get(self.owned)
         return list(ownership.accepted) if ownership is not None else []
 
     def arrived(self, item: Envelope | Flush) -> list[Effect]:
@@ -193,47 +174,40 @@ class Delivery:
             if item.fence > self._revision:
                 self._waiting.append(item)
                 return []
-            return self._refuse(item)
+            return [self._refuse(item)]
         return self._pass_on(item, ownership) if ownership.takes(item) else []
 
     def gained(self, fence: int) -> list[Effect]:
         """This host has the ownership `fence` now. Its process need not have started."""
-        assert not self._owned and fence not in self._ownerships
-        self._owned = fence
-        self._open(fence)
-        return self.caught_up_to(fence)
+        assert not self.owned and fence not in self._ownerships
+        return self._open(fence)
 
     def renewed(self, fence: int) -> list[Effect]:
         """This host's ownership continues under a new fence, without a gap. Nothing changes for the messages."""
-        assert 0 < self._owned < fence
-        self._ownerships[self._owned].next = Owner(self._me, fence)
-        self._owned = fence
-        self._open(fence)
-        return self.caught_up_to(fence)
+        assert 0 < self.owned < fence
+        self._ownerships[self.owned].next = Owner(self._me, fence)
+        return self._open(fence)
 
     def moved(self, to: Owner, unhandled: list[Envelope]) -> list[Effect]:
         """The ownership has moved to another host. The singleton's unhandled messages follow it, in order."""
-        assert self._owned
-        ownership, via = self._ownerships[self._owned], self._owned
+        assert self.owned
+        ownership, via = self._ownerships[self.owned], self.owned
         ownership.next = to
-        self._owned = 0
+        self.owned = 0
         effects: list[Effect] = [self._forward(envelope, via, to) for envelope in unhandled]
         return effects + self.caught_up_to(to.fence)
 
     def ended(self, unhandled: list[Envelope]) -> list[Effect]:
         """The ownership has ended without a successor. The singleton's unhandled messages are returned, in order."""
-        fence, self._owned = self._owned, 0
+        fence, self.owned = self.owned, 0
         self._ownerships.pop(fence, None)
-        return [*map(self._bounce, unhandled), *self.caught_up_to(fence)]
+        return [*map(self._refuse, unhandled), *self.caught_up_to(fence)]
 
     def caught_up_to(self, revision: int) -> list[Effect]:
         """This host knows all ownerships up to this revision of the store. (`gained` was called for its own.)"""
         self._revision = max(self._revision, revision)
         waiting, self._waiting = self._waiting, []
-        effects: list[Effect] = []
-        for item in waiting:
-            effects += self.arrived(item)
-        return effects
+        return [effect for item in waiting for effect in self.arrived(item)]
 
     def answered(self, router: Pid, sequence: int) -> None:
         """The reply to this call was sent to its router."""
@@ -261,10 +235,7 @@ class Delivery:
 
         The store had not passed it when the last item arrived, so these ownerships do not exist.
         """
-        effects: list[Effect] = []
-        for item in self._waiting:
-            if item.fence > revision:
-                effects += self._refuse(item)
+        effects = [self._refuse(item) for item in self._waiting if item.fence > revision]
         self._waiting = [item for item in self._waiting if item.fence <= revision]
         return effects
 
@@ -302,14 +273,11 @@ class Delivery:
         sent[item.router, via] = max(item.message.sequence, sent.get((item.router, via), 0))
         return Forward(to.host, replace(item, fence=to.fence), via)
 
-    def _refuse(self, item: Envelope | Flush) -> list[Effect]:
+    def _refuse(self, item: Envelope | Flush) -> Effect:
         if isinstance(item, Flush):
-            return [self._flushed(item, alive=False)]
-        return [self._bounce(item)]
-
-    def _bounce(self, envelope: Envelope) -> Bounce:
-        self.answered(envelope.router, envelope.message.sequence)
-        return Bounce(envelope)
+            return self._flushed(item, alive=False)
+        self.answered(item.router, item.message.sequence)
+        return Bounce(item)
 
     def _flushed(self, flush: Flush, *, alive: bool) -> Flushed:
         owner = Owner(self._me, flush.fence)
@@ -321,9 +289,11 @@ class Delivery:
     def _torn_for(self, flush: Flush) -> int:
         return max(flush.torn, self._torn.get(flush.router, 0))
 
-    def _open(self, fence: int) -> None:
+    def _open(self, fence: int) -> list[Effect]:
+        self.owned = fence
         self._ownerships[fence] = _Ownership()
         while len(self._ownerships) > OWNERSHIPS_LIMIT:
             past, _ = self._ownerships.popitem(last=False)
             for host, sent in self._forwarded.items():
                 self._forwarded[host] = {key: last for key, last in sent.items() if key[1] != past}
+        return self.caught_up_to(fence)

@@ -34,9 +34,7 @@ from .route_machine import RoutedMessage
 MESSAGE = "(message)"  # the method that handles a plain message, in its turn
 RECONCILE = "(reconcile)"  # the one that offers parked state
 REMINDER = "(reminder)"  # the one that handles a reminder
-ENTITY = (
-    "(entity)"  # the one that passes a message on to an entity, with its key, the method, and the arguments
-)
+ENTITY = "(entity)"  # the one that passes (key, method, args, kwargs) on to an entity
 
 DOES_NOT_START = 100  # the kind of an answer, beside those of `core`
 
@@ -265,14 +263,8 @@ def _to_plain(message: SingletonMessage) -> list[object]:
 def _envelope_to_plain(envelope: Envelope) -> list[object]:
     router, message = envelope.router, envelope.message
     content = message.body
-    plain: list[object] = [
-        router.node,
-        router.creation,
-        router.serial,
-        envelope.fence,
-        message.sequence,
-        message.call,
-    ]
+    sender = router.node, router.creation, router.serial
+    plain: list[object] = [*sender, envelope.fence, message.sequence, message.call]
     if isinstance(content, PackedCall):
         plain += content.method, content.arguments, list(content.chain)
         return plain if content.trace is None else [*plain, content.trace]

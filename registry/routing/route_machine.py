@@ -20,7 +20,6 @@ the former host a flush for `NO_FENCE`, which that host answers itself. If its l
 Every method returns the effects to perform, in order.
 """
 
-from collections import deque
 from collections.abc import Callable
 from enum import Enum
 from typing import Any
@@ -40,7 +39,7 @@ class RoutedMessage:
     """A message of this node. `sequence` grows with each send; `call` says that a caller waits for a reply."""
 
     sequence: int
-    body: object
+    body: Any
     call: bool
 
 
@@ -97,38 +96,16 @@ class Route:
     `weigh(body)` is the size of a message that has to wait.
     """
 
-    __slots__ = (
-        "_bounced",
-        "_dead",
-        "_flushes",
-        "_former",
-        "_held",
-        "_in_flight",
-        "_label",
-        "_linked",
-        "_lost_up_to",
-        "_owner",
-        "_owner_revision",
-        "_phase",
-        "_sequence",
-        "_settled_at",
-        "_token",
-        "_weigh",
-        "direct_to",
-        "steady",
-        "waiting_bytes",
-    )
-
     def __init__(
         self, linked: Callable[[Pid], bool], after: int = 0, weigh: Callable[[Any], int] = lambda _: 0
     ) -> None:
         self._linked = linked
         self._weigh = weigh
         self.waiting_bytes = 0
-        self._phase = Phase.IDLE
+        self.phase = Phase.IDLE
         self._owner: Owner | None = None  # the owner according to the store, as last seen
         self._owner_revision = 0  # the store's revision at which that was true
-        self._label: Owner | None = None  # the ownership that sent messages are addressed to
+        self.label: Owner | None = None  # the ownership that messages are addressed to, or were last
         self._dead = 0  # ownerships up to this fence have ended, even if `_owner` says otherwise
         self._token = after
         self._flushes = 0  # how often the present flush was repeated
@@ -142,22 +119,13 @@ class Route:
         So the owner's host knows this router, waits for its flush after a move, and refuses all that it has given up. Further calls
         need not pass the host's `Delivery`.
         """
-        self._held: deque[tuple[object, bool]] = deque()
+        self._held: list[RoutedMessage] = []  # they get their sequences when they are sent
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
         # By sequence: calls that were sent and have no reply yet.
         self._in_flight: dict[int, RoutedMessage] = {}
         # By former host: replies up to this sequence may still be on their way from there.
         self._former: dict[Pid, int] = {}
-
-    @property
-    def phase(self) -> Phase:
-        return self._phase
-
-    @property
-    def label(self) -> Owner | None:
-        """The ownership that messages are addressed to, or were last."""
-        return self._label
 
     @property
     def waiting(self) -> int:
@@ -167,7 +135,7 @@ class Route:
     @property
     def is_empty(self) -> bool:
         """Whether there is no owner, and no message is held or in flight."""
-        return self._phase is Phase.IDLE and not self.waiting and not self._in_flight
+        return self.phase is Phase.IDLE and not self.waiting and not self._in_flight
 
     @property
     def last_number(self) -> int:
@@ -178,34 +146,30 @@ class Route:
 
     def send(self, body: object, *, call: bool) -> list[Effect]:
         """A process of this node (or one that uses this node's proxy) sends a message."""
-        if self._phase is Phase.DIRECT:
-            assert self._label is not None
+        if self.phase is Phase.DIRECT:
             return [self._send(body, call)]
-        self._held.append((body, call))
+        self._held.append(RoutedMessage(0, body, call))
         self.waiting_bytes += self._weigh(body)
         return []
 
     def send_call(self, body: object) -> tuple[Owner, int]:
         """`send` for a call on a `steady` route. Returns the ownership to address it to, and its sequence."""
-        assert self.steady and self._label is not None
+        assert self.steady and self.label is not None
         self._sequence += 1
         self._in_flight[self._sequence] = RoutedMessage(self._sequence, body, True)
-        return self._label, self._sequence
+        return self.label, self._sequence
 
-    def refuse_calls(self) -> list[Fail]:
-        """Fail all calls that wait for an owner. Messages that need no reply keep waiting."""
-        return self._refuse_calls(Failure.NO_OWNER) if self._phase is Phase.IDLE else []
+    def refuse_all(self, failure: Failure) -> list[Fail]:
+        """Fail the messages that wait."""
+        return [Fail(message, failure) for message in self._take_waiting()]
 
-    def owner_forbidden(self) -> list[Fail]:
-        """This node may not link with the owner: fail the calls that wait. Other messages wait for another owner."""
-        return self._refuse_calls(Failure.FORBIDDEN)
-
-    def _refuse_calls(self, failure: Failure) -> list[Fail]:
+    def refuse_calls(self, failure: Failure) -> list[Fail]:
+        """Fail the calls that wait. Messages that need no reply keep waiting."""
         refused = [message for message in self._bounced.values() if message.call]
         for message in refused:
             del self._bounced[message.sequence]
-        refused += [RoutedMessage(0, body, call) for body, call in self._held if call]
-        self._held = deque((body, call) for body, call in self._held if not call)
+        refused += [message for message in self._held if message.call]
+        self._held = [message for message in self._held if not message.call]
         self.waiting_bytes -= sum(self._weigh(message.body) for message in refused)
         return [Fail(message, failure) for message in refused]
 
@@ -215,17 +179,13 @@ class Route:
 
     def answered(self, sequence: int) -> RoutedMessage | None:
         """The reply to a call arrived. Returns the call, or None if it was given up before."""
-        if sequence > self._settled_at and self._phase is Phase.DIRECT:
+        if sequence > self._settled_at and self.phase is Phase.DIRECT:
             self.steady = True
         return self._in_flight.pop(sequence, None)
 
     def withdraw(self, sequence: int) -> None:
         """The message with this sequence could not be sent."""
         self._in_flight.pop(sequence, None)
-
-    def removed(self) -> list[Fail]:
-        """The singleton was removed: fail what waits, unless it still has an owner."""
-        return self._fail_waiting(Failure.REMOVED) if self._phase is Phase.IDLE else []
 
     # Events from the store
 
@@ -234,10 +194,10 @@ class Route:
         if revision < self._owner_revision:
             return []
         self._owner, self._owner_revision = owner, revision
-        if self._phase is Phase.SWITCHING:
+        if self.phase is Phase.SWITCHING:
             self._meet_owner()
             return []
-        if self._phase is Phase.DIRECT:
+        if self.phase is Phase.DIRECT:
             return [] if self._owner_is_label() else self._switch()
         return self._settle()
 
@@ -251,7 +211,7 @@ class Route:
             return []  # it has failed already
         self._bounced[message.sequence] = message
         self.waiting_bytes += self._weigh(message.body)
-        return self._switch() if self._phase is Phase.DIRECT else []
+        return self._switch() if self.phase is Phase.DIRECT else []
 
     def flushed(self, token: int, owner: Owner, torn: int = 0, *, alive: bool) -> list[Effect]:
         """The flush reached `owner`, after everything that was sent.
@@ -263,21 +223,21 @@ class Route:
             if self._former.get(owner.host) == token:
                 del self._former[owner.host]
             return []
-        if self._phase is not Phase.SWITCHING or token != self._token:
+        if self.phase is not Phase.SWITCHING or token != self._token:
             return []
-        effects = self._fail_calls(torn) + self._leave_for(owner)
+        effects: list[Effect] = [*self._fail_calls(torn), *self._leave_for(owner)]
         if not alive:
             self._dead = max(self._dead, owner.fence)
             return effects + self._settle()
         if owner.fence > self._owner_revision:
             self._owner, self._owner_revision = owner, owner.fence
-        self._label = owner
+        self.label = owner
         # If the store names a later owner, flush again.
         return effects + (self._settle() if self._owner_is_label() else self._switch())
 
     def lost(self, via: int) -> list[Effect]:
         """Messages that were forwarded from the ownership `via` to the next one may be lost."""
-        if not self._sending() or self._label is None or via < self._label.fence:
+        if not self._sending() or self.label is None or via < self.label.fence:
             return []  # everything that was sent had already passed there
         return self._start_over(via)
 
@@ -289,72 +249,62 @@ class Route:
         for host in hosts:
             if host in self._former:
                 effects += self._fail_calls(self._former.pop(host))
-        if not self._sending() or self._label is None or self._label.host not in hosts:
+        if not self._sending() or self.label is None or self.label.host not in hosts:
             return effects
-        return effects + self._start_over(0 if self._owner_is_label() else self._label.fence)
-
-    def host_up(self, host: Pid) -> list[Effect]:
-        """This host is reachable (again)."""
-        if self._phase is Phase.CUT and self._owner is not None and self._owner.host == host:
-            return self._settle()
-        return self.tick()
+        return effects + self._start_over(0 if self._owner_is_label() else self.label.fence)
 
     def host_gone(self, host: Pid) -> list[Effect]:
         """The session of this host has ended. It acts no more, and nothing that it holds will be handled."""
-        if not self._sending() or self._label is None or self._label.host != host:
+        if not self._sending() or self.label is None or self.label.host != host:
             return []
-        return self._start_over(self._label.fence)
+        return self._start_over(self.label.fence)
 
     def tick(self) -> list[Effect]:
-        """Called periodically: try again to reach the owner, or repeat the flush, because its reply may have been lost.
+        """Called periodically, and for a new link: try again to reach the owner, or repeat the flush, because its reply may have been lost.
 
         The host at the end of the path may be unable to reply, because just its link to this node is cut. If the
         store names a later owner, the route gives that path up after a while. What still arrives there on the old
         path is refused once a later message has been accepted.
         """
-        if self._phase is Phase.CUT:
+        if self.phase is Phase.CUT:
             return self._settle()
-        if self._phase is not Phase.SWITCHING:
+        if self.phase is not Phase.SWITCHING:
             return []
-        assert self._label is not None
+        assert self.label is not None
         self._flushes += 1
-        if self._flushes <= FLUSHES or self._owner is None or self._owner.fence <= self._label.fence:
+        if self._flushes <= FLUSHES or self._owner is None or self._owner.fence <= self.label.fence:
             return [self._flush()]
-        return self._start_over(self._label.fence)
+        return self._start_over(self.label.fence)
 
-    def close(self) -> list[Effect]:
+    def close(self) -> list[Fail]:
         """The node is stopping: everything that waits or is in flight fails."""
         self._enter(Phase.IDLE)
-        return [*self._give_up(), *self._fail_waiting(Failure.CLOSED)]
+        return [*self._give_up(), *self.refuse_all(Failure.CLOSED)]
 
     # Internal
 
     def _enter(self, phase: Phase) -> None:
-        self._phase, self._settled_at, self.steady = phase, self._sequence, False
-        self.direct_to = self._label if phase is Phase.DIRECT else None
-
-    def _fail_waiting(self, failure: Failure) -> list[Fail]:
-        return [Fail(message, failure) for message in self._take_waiting()]
+        self.phase, self._settled_at, self.steady = phase, self._sequence, False
+        self.direct_to = self.label if phase is Phase.DIRECT else None
 
     def _take_waiting(self) -> list[RoutedMessage]:
         """Remove all messages that wait, and return them in order."""
-        waiting = [self._bounced[sequence] for sequence in sorted(self._bounced)]
-        waiting += [RoutedMessage(0, body, call) for body, call in self._held]
+        waiting = [self._bounced[sequence] for sequence in sorted(self._bounced)] + self._held
         self._bounced.clear()
         self._held.clear()
         self.waiting_bytes = 0
         return waiting
 
     def _owner_is_label(self) -> bool:
-        return self._owner is not None and self._label is not None and self._owner.fence == self._label.fence
+        return self._owner is not None and self.label is not None and self._owner.fence == self.label.fence
 
     def _send(self, body: object, call: bool) -> Send:
-        assert self._label is not None
+        assert self.label is not None
         self._sequence += 1
         message = RoutedMessage(self._sequence, body, call)
         if call:
             self._in_flight[message.sequence] = message
-        return Send(self._label, message)
+        return Send(self.label, message)
 
     def _switch(self) -> list[Effect]:
         self._enter(Phase.SWITCHING)
@@ -363,14 +313,14 @@ class Route:
         return [self._flush()]
 
     def _flush(self) -> SendFlush:
-        assert self._label is not None
+        assert self.label is not None
         self._meet_owner()
         over = self._owner_revision if self._owner is None else self._owner.fence - 1
-        return SendFlush(self._label, self._token, over)
+        return SendFlush(self.label, self._token, over)
 
     def _leave_for(self, owner: Owner) -> list[Effect]:
         """The flush has reached `owner`. The confirmation comes last, because the former host may stop when it has that."""
-        former, effects = self._label, list[Effect]()
+        former, effects = self.label, list[Effect]()
         if former is None or former == owner:
             return []
         if self._in_flight and former.host != owner.host:
@@ -384,18 +334,18 @@ class Route:
             self._linked(self._owner.host)
 
     def _sending(self) -> bool:
-        return self._phase is Phase.DIRECT or self._phase is Phase.SWITCHING
+        return self.phase is Phase.DIRECT or self.phase is Phase.SWITCHING
 
     def _start_over(self, dead: int) -> list[Effect]:
         """Give up all that was sent. The ownerships up to the fence `dead` have ended."""
         self._dead = max(self._dead, dead)
-        return self._give_up() + self._settle()
+        return [*self._give_up(), *self._settle()]
 
-    def _give_up(self) -> list[Effect]:
+    def _give_up(self) -> list[Fail]:
         self._lost_up_to = self._sequence
         return self._fail_calls(self._sequence)
 
-    def _fail_calls(self, up_to: int) -> list[Effect]:
+    def _fail_calls(self, up_to: int) -> list[Fail]:
         lost = [sequence for sequence in self._in_flight if sequence <= up_to]
         return [Fail(self._in_flight.pop(sequence), Failure.UNKNOWN) for sequence in lost]
 
@@ -408,6 +358,6 @@ class Route:
         if not self._linked(owner.host):
             self._enter(Phase.CUT)
             return []
-        self._label = owner
+        self.label = owner
         self._enter(Phase.DIRECT)
         return [self._send(message.body, message.call) for message in self._take_waiting()]

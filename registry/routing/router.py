@@ -8,7 +8,8 @@ owner is still working on it.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import dataclass
 from functools import partial
 from inspect import isfunction
 from itertools import islice, takewhile
@@ -47,7 +48,6 @@ from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
-from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
 
@@ -172,11 +172,9 @@ class SingletonRef(Ref[S_co]):
         return type(self)(self._proxy, super().within(timeout_s)._timeout_s, self.key)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, SingletonRef) and (self._kernel, self.name, self.key) == (
-            other._kernel,
-            other.name,
-            other.key,
-        )
+        if not isinstance(other, SingletonRef):
+            return False
+        return (self._kernel, self.name, self.key) == (other._kernel, other.name, other.key)
 
     def __hash__(self) -> int:
         return hash((self.name, self.key))
@@ -205,29 +203,21 @@ class EntityRef(SingletonRef[S_co]):
         return f"Ref({'singleton' if holds_singletons(self.name) else 'entity'} {decode_name(self.key)!r} in {decode_name(self.name)!r})"
 
 
+@dataclass(slots=True, eq=False)
 class PendingMessage:
     """A message of this node that waits or is in flight, and its caller if it is a call. A `DirectCall` keeps no content."""
 
-    __slots__ = ("caller", "content", "size_bytes")
-
-    def __init__(self, content: object, caller: Caller | None) -> None:
-        self.content = content
-        self.caller = caller
-        self.size_bytes: int | None = None  # known once it has had to wait
-
-    def fail(self, error: CallError) -> None:
-        if self.caller is not None:
-            self.caller.fail(error)
+    content: object
+    caller: Caller | None
+    size_bytes: int | None = None  # known once it has had to wait
 
 
+@dataclass(slots=True, eq=False)
 class EntityTarget:
     """What a `CallTimeout` names as the target of a call to an entity."""
 
-    __slots__ = ("_key", "_proxy")
-
-    def __init__(self, proxy: "SingletonProxy", key: bytes) -> None:
-        self._proxy = proxy
-        self._key = key
+    _proxy: "SingletonProxy"
+    _key: bytes
 
     def __str__(self) -> str:
         part = self._proxy.term
@@ -267,15 +257,12 @@ class SingletonProxy:
 
     def why_not(self) -> str:
         """Why it may not reply, to be put after its name."""
-        directory, reason = self.router.directory, ""
-        owner = directory.owners.get(self.name)
+        owner = self.router.directory.owners.get(self.name)
         if owner is not None and self.route.phase is Phase.CUT:
-            reason = f" (there is no link with its owner {owner.host.node})"
-        elif (now := condition(directory, self.name)).state == PAUSED:
-            reason = ", which is paused,"
-        elif now.problem is not None:
-            reason = f" ({now.problem})"
-        return reason
+            return f" (there is no link with its owner {owner.host.node})"
+        if (now := condition(self.router.directory, self.name)).state == PAUSED:
+            return ", which is paused,"
+        return "" if now.problem is None else f" ({now.problem})"
 
     # Runs in the sender's stack
 
@@ -328,7 +315,6 @@ class SingletonProxy:
     def answered(self, sequence: int, kind: int, body: bytes) -> None:
         """The reply to a call has arrived."""
         if (message := self.route.answered(sequence)) is not None:
-            assert isinstance(message.body, PendingMessage) and message.body.caller is not None
             self._answer(message.body.caller, kind, body)
 
     def _accept(self, message: object) -> None:
@@ -359,7 +345,6 @@ class SingletonProxy:
         if self.instead is None:
             self.instead = other
             for effect in self.route.close():
-                assert isinstance(effect, Fail) and isinstance(effect.message.body, PendingMessage)
                 other._route_message(effect.message.body)
 
     def _route_message(self, pending: PendingMessage) -> None:
@@ -378,6 +363,11 @@ class SingletonProxy:
         if lost := self.router.lost_links.take(self.name):
             self.perform(self.route.host_down(*lost))
 
+    def tell(self, event: Callable[..., list[Effect]], *args: object) -> None:
+        """Pass an event to the route, and perform its effects."""
+        self.report_lost_links()
+        self.perform(event(*args))
+
     def message_arrived(self, item: object) -> None:
         self.report_lost_links()
         route = self.route
@@ -387,7 +377,6 @@ class SingletonProxy:
             message = item.parcel.message
             known = route.sent(message.sequence) if message.call else None
             pending = known.body if known is not None else PendingMessage(None, None)
-            assert isinstance(pending, PendingMessage)
             pending.content = message.body
             self.perform(route.bounced(RoutedMessage(message.sequence, pending, message.call)))
         elif isinstance(item, Flushed):
@@ -402,18 +391,19 @@ class SingletonProxy:
         self.report_lost_links()
         before = self.route.label
         self.perform(self.route.owner_seen(own.owner if own is not None else None, revision))
-        if own is None and before is not None and self.route.phase is Phase.SWITCHING:
-            member = self.router.member(before.host)
-            if member is None or member.host != before.host:  # its session has ended, not just its ownership
-                self.router.later(GONE_AFTER_S, self._gone, before.host)
+        switching = own is None and self.route.phase is Phase.SWITCHING
+        if switching and before is not None and not self._has_session(before.host):
+            self.router.clock.call_later(GONE_AFTER_S, self.router.transport.submit, self._gone, before.host)
+
+    def _has_session(self, host: Pid) -> bool:
+        member = self.router.directory.members.get(host.node)
+        return member is not None and member.host == host
 
     def _gone(self, host: Pid) -> None:
-        member = self.router.member(host)
-        if member is None or member.host != host:
-            self.report_lost_links()
-            self.perform(self.route.host_gone(host))
+        if not self._has_session(host):
+            self.tell(self.route.host_gone, host)
 
-    def perform(self, effects: list[Effect]) -> None:
+    def perform(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
                 self._send(effect)
@@ -422,21 +412,22 @@ class SingletonProxy:
                 self.router.transport.send(effect.owner.host, self.name, flush)
             else:
                 self._fail(effect)
-        refused: list[Fail] = []
         if self.route.phase in UNSETTLED:
             self.router.unsettled[self.name] = self
-            if self.route.waiting and self._forbidden() is not None:
-                refused += self.route.owner_forbidden()
         else:
             self.router.unsettled.pop(self.name, None)
-        if self.freed or self.name in self.router.removed:
-            refused += self.route.removed()
-        failure = self.router.directory.failure(self.name)
-        if failure is not None and failure.tries >= PATIENT_TRIES:
-            refused += self.route.refuse_calls()
-        for effect in refused:
+        for effect in self._refusals() if self.route.waiting else ():
             self._fail(effect)
         self.process.eased()
+
+    def _refusals(self) -> list[Fail]:
+        """Take from the route the messages that would wait in vain."""
+        if self.route.phase in UNSETTLED:
+            return [] if self._forbidden() is None else self.route.refuse_calls(Failure.FORBIDDEN)
+        if self.freed or self.name in self.router.removed:
+            return self.route.refuse_all(Failure.REMOVED)
+        failure = self.router.directory.failure(self.name)
+        return self.route.refuse_calls(Failure.NO_OWNER) if failure and failure.tries >= PATIENT_TRIES else []
 
     def _forbidden(self) -> Exception | None:
         """Why this node may not link with the owner, if that is so."""
@@ -447,10 +438,7 @@ class SingletonProxy:
         """The node is stopping: fail the calls that wait."""
         self.report_lost_links()
         effects = self.route.close()
-        unsent = sum(
-            isinstance(effect, Fail) and effect.failure is Failure.CLOSED and not effect.message.call
-            for effect in effects
-        )
+        unsent = sum(not effect.message.call for effect in effects)
         if unsent:
             log_about(self.router.node, self.term).warning(
                 "%s is stopping: %d messages to the singleton %r were not sent",
@@ -461,8 +449,7 @@ class SingletonProxy:
         self.perform(effects)
 
     def _send(self, effect: Send) -> None:
-        pending = effect.message.body
-        assert isinstance(pending, PendingMessage)
+        pending: PendingMessage = effect.message.body
         message = RoutedMessage(effect.message.sequence, pending.content, effect.message.call)
         transport = self.router.transport
         try:
@@ -475,7 +462,8 @@ class SingletonProxy:
                 error,
             )
             self.route.withdraw(message.sequence)
-            pending.fail(RemoteError(*exception_parts(error)))
+            if pending.caller is not None:
+                pending.caller.fail(RemoteError(*exception_parts(error)))
 
     def _answer(self, caller: Caller, kind: int, body: bytes) -> None:
         value, error = decode_answer(self.router.codec, kind, body)
@@ -485,38 +473,34 @@ class SingletonProxy:
             caller.fail(error)
 
     def _fail(self, effect: Fail) -> None:
-        pending = effect.message.body
-        assert isinstance(pending, PendingMessage)
-        if effect.failure is Failure.CLOSED:
-            pending.fail(
-                NoProcess(
-                    f"{self.router.node.name} is stopping, so the call to {self.term!r} was not handled"
-                )
+        if effect.message.call:
+            effect.message.body.caller.fail(self._error(effect.failure))
+
+    def _error(self, failure: Failure) -> CallError:
+        term, node, directory = self.term, self.router.node.name, self.router.directory
+        if failure is Failure.CLOSED:
+            return NoProcess(f"{node} is stopping, so the call to {term!r} was not handled")
+        if failure is Failure.REMOVED:
+            return NoProcess(f"the singleton {term!r} was removed, so the call was not handled")
+        if failure is Failure.FORBIDDEN:
+            return NotConnected(
+                f"{self._forbidden()}, so nothing was sent to the singleton {term!r}, which runs there"
             )
-        elif effect.failure is Failure.REMOVED:
-            pending.fail(NoProcess(f"the singleton {self.term!r} was removed, so the call was not handled"))
-        elif effect.failure is Failure.FORBIDDEN:
-            text = (
-                f"{self._forbidden()}, so nothing was sent to the singleton {self.term!r}, which runs there"
+        if failure is Failure.UNKNOWN:
+            return NodeDown(
+                f"the link to the owner of {term!r} was lost during the call, so the outcome is unknown"
             )
-            pending.fail(NotConnected(text))
-        elif effect.failure is Failure.NO_OWNER:
-            why = self.router.directory.failures[self.name]
-            what, when = "does not start", f"{why.retry_s:.1f} s"
-            if self.router.directory.has_failed(self.name):
-                what = f"has failed, because it has started on no node for {why.failing_s // 60:.0f} minutes. Last"
-                when = f"{why.rest_s:.0f} s, or when it is resumed"
-            pending.fail(
-                DoesNotStart(
-                    f"the singleton {self.term!r} {what} on {why.node}: {why.error} ({why.tries} tries, the next "
-                    f"one within {when}); the call was not handled"
-                )
+        why = directory.failures[self.name]
+        what, when = "does not start", f"{why.retry_s:.1f} s"
+        if directory.has_failed(self.name):
+            what = (
+                f"has failed, because it has started on no node for {why.failing_s // 60:.0f} minutes. Last"
             )
-        else:
-            text = (
-                f"the link to the owner of {self.term!r} was lost during the call, so the outcome is unknown"
-            )
-            pending.fail(NodeDown(text))
+            when = f"{why.rest_s:.0f} s, or when it is resumed"
+        return DoesNotStart(
+            f"the singleton {term!r} {what} on {why.node}: {why.error} ({why.tries} tries, the next "
+            f"one within {when}); the call was not handled"
+        )
 
 
 class Router:
@@ -534,6 +518,7 @@ class Router:
         self.node = node
         self.kernel = node.kernel
         self.codec = node.kernel.codec
+        self.clock = node.runtime.clock
         self.directory = directory
         self.transport = transport
         self._add_partition = add_partition
@@ -544,9 +529,9 @@ class Router:
         self._unsure: dict[bytes, float] = {}
         """Names that this node did not know, or not for certain, when they got a proxy; and that time."""
         self.unsettled: dict[bytes, SingletonProxy] = {}  # by name: those whose route is in such a phase
-        self.lost_links = LostLinks(node.runtime.clock, transport.submit, self._proxies)
+        self.lost_links = LostLinks(self.clock, transport.submit, self._proxies)
         self.closed = False
-        self._backlog = Backlog(node.runtime.clock)
+        self._backlog = Backlog(self.clock)
         transport.handlers[DirectCall] = partial(serve, node.kernel, transport, find_local)
         transport.handlers[DirectAnswer] = self._answered
         self.codec.extend(SingletonRef, Code.SINGLETON_REF, lambda ref: ref.name, self._received_ref)
@@ -554,12 +539,12 @@ class Router:
 
     def ref(self, name: bytes) -> SingletonRef[Any]:
         """A reference to the singleton with that (encoded) name."""
-        return SingletonRef(self.proxy(name), self.node.kernel.config.call_timeout_s)
+        return SingletonRef(self.proxy(name), self.kernel.config.call_timeout_s)
 
     def entity(self, name: bytes, key: bytes) -> EntityRef[Any]:
         """A reference to the entity with that encoded key, in the partition `name`."""
         proxy = self.proxy(name)
-        return EntityRef(proxy.instead or proxy, self.node.kernel.config.call_timeout_s, key)
+        return EntityRef(proxy.instead or proxy, self.kernel.config.call_timeout_s, key)
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
         match plain:
@@ -580,12 +565,12 @@ class Router:
         if proxy is None:
             proxy = SingletonProxy(self, name)
             if self.closed:
-                self.node.kernel.stop_process(proxy.process.pid, "shutdown")
+                self.kernel.stop_process(proxy.process.pid, "shutdown")
                 return proxy
             self._proxies[name] = proxy
             wanted = self.directory.is_wanted(name)
             if not self.directory.current or not wanted:
-                self._unsure[name] = self.node.runtime.clock.monotonic()
+                self._unsure[name] = self.clock.monotonic()
             if is_partition(name) and not wanted:  # the sender of a reference may die before it does
                 self.transport.task(self._need_partition(proxy))
             own = self.directory.owners.get(name) if self.directory.current else None
@@ -599,8 +584,7 @@ class Router:
             self.transport.submit(proxy.give_way, self.proxy(name))
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        proxy = self._proxies.get(name)
-        if proxy is not None:
+        if (proxy := self._proxies.get(name)) is not None:
             proxy.owner_changed(own, revision)
 
     def want_changed(self, name: bytes) -> None:
@@ -609,19 +593,17 @@ class Router:
         if self.directory.is_wanted(name):
             self.removed.pop(name, None)
         elif proxy is not None and not is_partition(name):
-            self.removed.setdefault(name, self.node.runtime.clock.monotonic() + FREE_AFTER_S)
+            self.removed.setdefault(name, self.clock.monotonic() + FREE_AFTER_S)
             proxy.perform([])
         elif proxy is not None and proxy.instead is None:
             self.transport.task(self._need_partition(proxy))
 
     def failure_changed(self, name: bytes) -> None:
-        proxy = self._proxies.get(name)
-        if proxy is not None:
+        if (proxy := self._proxies.get(name)) is not None:
             proxy.perform([])
 
     def message_arrived(self, name: bytes, item: object) -> None:
-        proxy = self._proxies.get(name)
-        if proxy is not None:
+        if (proxy := self._proxies.get(name)) is not None:
             proxy.message_arrived(item)
 
     def _answered(self, answer: DirectAnswer) -> None:
@@ -629,31 +611,21 @@ class Router:
         if (proxy := self._proxies.get(name)) is not None:
             proxy.answered(sequence, kind, body)
 
-    def host_down(self, host: Pid) -> None:
-        """The link to this host is lost."""
-        self.lost_links.add(host)
-
     def not_sent(self, host: Pid, name: bytes) -> None:
-        proxy = self._proxies.get(name)
-        if proxy is not None:
-            proxy.report_lost_links()
-            proxy.perform(proxy.route.host_down(host))
+        if (proxy := self._proxies.get(name)) is not None:
+            proxy.tell(proxy.route.host_down, host)
 
     def node_up(self, node: str, creation: int) -> None:
         """There is a link to a node."""
 
         def notify(proxy: SingletonProxy) -> None:
-            owner = self.directory.owners.get(proxy.name)
-            for host in {
-                proxy.route.label.host if proxy.route.label else None,
-                owner.host if owner else None,
-            }:
-                if host is not None and (host.node, host.creation) == (node, creation):
-                    self.transport.watch(host)
-                    proxy.report_lost_links()
-                    proxy.perform(proxy.route.host_up(host))
+            for owner in (proxy.route.label, self.directory.owners.get(proxy.name)):
+                if owner is not None and (owner.host.node, owner.host.creation) == (node, creation):
+                    self.transport.watch(owner.host)
+                    proxy.tell(proxy.route.tick)
+                    return
 
-        self._backlog.add(lambda proxy: self.transport.submit(notify, proxy), self.unsettled.values())
+        self._backlog.add(partial(self.transport.submit, notify), self.unsettled.values())
 
     def tick(self) -> None:
         """Called periodically. The routes take turns."""
@@ -663,9 +635,8 @@ class Router:
         self._backlog.add(lambda name: self.transport.submit(self.want_changed, name), known)
         for name in list(islice(self.unsettled, AT_A_TICK)):
             proxy = self.unsettled.pop(name)
-            proxy.report_lost_links()
-            proxy.perform(proxy.route.tick())
-        now = self.node.runtime.clock.monotonic()
+            proxy.tell(proxy.route.tick)
+        now = self.clock.monotonic()
         due = list(takewhile(lambda name: self.removed[name] <= now, self.removed))
         self._backlog.add(lambda name: self.transport.submit(self._free, name), due)
 
@@ -675,12 +646,12 @@ class Router:
         if name in self.removed and proxy is not None and proxy.route.is_empty:
             del self._proxies[name], self.removed[name]
             self.last_number, proxy.freed = max(self.last_number, proxy.route.last_number), True
-            self.node.kernel.stop_process(proxy.process.pid, "normal")
+            self.kernel.stop_process(proxy.process.pid, "normal")
 
     def linked(self, host: Pid) -> bool:
         """Whether there is a link with this host, which is then watched. If there is none, one is begun."""
         linked = self.transport.reachable(host) and self.transport.linked(host)
-        if not linked or self.node.kernel.has_ended(host):
+        if not linked or self.kernel.has_ended(host):
             return False
         self.transport.watch(host)
         return True
@@ -690,19 +661,13 @@ class Router:
             pending.size_bytes = size_of(self.codec, pending.content)
         return pending.size_bytes
 
-    def member(self, host: Pid) -> Member | None:
-        return self.directory.members.get(host.node)
-
-    def later(self, delay_s: float, act: Callable[..., object], *args: object) -> None:
-        self.node.runtime.clock.call_later(delay_s, self.transport.submit, act, *args)
-
     async def close(self) -> None:
         """Stop the proxies, and fail the calls that wait."""
         self.closed = True
         while self._proxies:
             for name in list(islice(self._proxies, CLOSED_AT_ONCE)):
                 proxy = self._proxies.pop(name)
-                self.node.kernel.stop_process(proxy.process.pid, "shutdown")
+                self.kernel.stop_process(proxy.process.pid, "shutdown")
                 proxy.close()
             await asyncio.sleep(0)
         self.unsettled.clear()

@@ -8,14 +8,13 @@ Everything that happens to singletons on a node runs inside `submit`, one action
 an action are complete before the next one begins. If an action raises, the others still run.
 """
 
-import asyncio
-import contextvars
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from collections.abc import Callable
+from typing import Any, Protocol
 
 from quorate.core import (
+    BackgroundTasks,
     Busy,
     Down,
     MonitorRef,
@@ -33,8 +32,6 @@ from .messages import CallAnswer, DirectAnswer, DirectCall, SingletonMessage, pa
 from .route_machine import RoutedMessage
 
 log = logging.getLogger("quorate.registry")
-
-T = TypeVar("T")
 
 LINK_S = 5.0  # for a caller's node to make the link for which its replies wait
 REPLIES = (CallAnswer, Bounce, Flushed, Lost)  # what hosts send to routers
@@ -76,7 +73,8 @@ class SingletonTransport:
         self._waiting: dict[str, deque[tuple[Pid, Message]]] = {}
         # By node: replies that wait for a link, because perhaps only the caller's node can make it.
         self._unlinked: dict[str, list[tuple[Pid, SingletonMessage]]] = {}
-        self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
+        self._tasks = BackgroundTasks(node.kernel.loop)
+        self.task = self._tasks.start  # for work that has to wait, and reports its result through `submit`
         self._subscription = node.on_nodes(self._node_event)
         self.pid = start_proxy(node.kernel, self.arrived, "singletons").pid
 
@@ -95,18 +93,6 @@ class SingletonTransport:
                     log.exception("bug in quorate: %r failed", act)
         finally:
             self.acting = False
-
-    def task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run a coroutine that has to wait. It reports its result through `submit`."""
-        task = self._kernel.loop.create_task(work, context=contextvars.Context())
-        self._tasks[task] = None
-        task.add_done_callback(self._task_done)
-        return task
-
-    def _task_done(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.pop(task, None)
-        if not task.cancelled() and task.exception() is not None:
-            log.error("bug in quorate: %r failed", task.get_name(), exc_info=task.exception())
 
     # Messages
 
@@ -131,7 +117,11 @@ class SingletonTransport:
         if to == self.pid:
             self.submit(self._reader.message_arrived, name, item)
             return
-        message = SingletonMessage(name, self._packed(item))
+        if isinstance(item, Envelope):
+            item = self._packed(item)
+        elif isinstance(item, Bounce):
+            item = Bounce(self._packed(item.parcel))
+        message = SingletonMessage(name, item)
         if isinstance(item, REPLIES) and (to.node in self._unlinked or not self._node.is_linked(to.node)):
             self._keep(to, message)
         else:
@@ -181,14 +171,7 @@ class SingletonTransport:
         if host not in self._watched and host != self.pid:
             self._watched[host] = self._node.watch(host, self._down)
 
-    def _packed(self, item: object) -> object:
-        if isinstance(item, Envelope):
-            return self._packed_envelope(item)
-        if isinstance(item, Bounce):
-            return Bounce(self._packed_envelope(item.parcel))
-        return item
-
-    def _packed_envelope(self, envelope: Envelope) -> Envelope:
+    def _packed(self, envelope: Envelope) -> Envelope:
         message = envelope.message
         content = pack_content(self._kernel.codec, message.body)
         if content is message.body:
@@ -232,10 +215,8 @@ class SingletonTransport:
             for to, reply in self._unlinked.pop(event.node, ()):
                 self._send(to, reply)
             self.submit(self._reader.node_up, event.node, event.creation)
-        else:
-            queue = self._waiting.pop(event.node, None)
-            if queue is not None:
-                queue.clear()
+        elif event.node in self._waiting:
+            self._waiting.pop(event.node).clear()
 
     async def close(self) -> None:
         """Stop the transport. Messages that still wait are dropped."""
@@ -243,7 +224,5 @@ class SingletonTransport:
         self._subscription.cancel()
         for ref in self._watched.values():
             self._node.unwatch(ref)
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
         self._node.kernel.stop_process(self.pid, "shutdown")

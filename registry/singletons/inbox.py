@@ -1,6 +1,7 @@
 """The messages that reach this node for one shard, until they are answered, forwarded or returned. The shell of `delivery_machine.py`."""
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 from quorate.core import (
     CalleeExited,
@@ -38,14 +39,14 @@ class Inbox:
     `routers` have sent messages to an ownership that has moved, and may not know yet that these have arrived.
     """
 
-    __slots__ = ("_catch_up", "_machine", "_name", "_shard", "_site", "_unhandled", "routers")
+    __slots__ = ("_catch_up", "_machine", "_name", "_shard", "_unhandled", "routers", "site")
 
     def __init__(self, site: Site, name: bytes, catch_up: Callable[[], None]) -> None:
         """`catch_up` calls `host_down` for the links that were lost since it last did."""
         self._machine = Delivery(site.pid, site.latest_router)
         self._catch_up = catch_up
         self.routers: dict[Pid, None] = {}
-        self._site = site
+        self.site = site
         self._name = name
         self._shard: Shard | None = None
         self._unhandled: dict[Routed, None] = {}  # accepted messages, in order
@@ -65,8 +66,8 @@ class Inbox:
 
     def ended(self) -> None:
         """The ownership has ended, and nothing is left of its shard: return all that it has not handled."""
-        unhandled, self._unhandled, self._shard = self._unhandled, {}, None
-        self.perform(self.machine.ended([one.envelope for one in unhandled]))
+        self._shard = None
+        self.left(None)
 
     def left(self, to: Owner | None, reason: object = None) -> None:
         """The ownership has moved or ended: forward or return the messages that have not begun.
@@ -80,8 +81,8 @@ class Inbox:
             del self._unhandled[one]
         for one in list(self._unhandled) if reason is not None else ():
             text = f"{decode_name(self._name)!r} has moved before it replied to the call, so the outcome is unknown"
-            self._handled(one, None, CalleeExited(text, reason))
-        envelopes, transport = [one.envelope for one in unbegun], self._site.transport
+            self.handled(one, None, CalleeExited(text, reason))
+        envelopes, transport = [one.envelope for one in unbegun], self.site.transport
         if to is None:
             self.perform(self.machine.ended(envelopes))
             return
@@ -97,11 +98,11 @@ class Inbox:
             elif isinstance(effect, d.Forward):
                 self._forward(effect)
             elif isinstance(effect, d.Bounce):
-                self._site.send(effect.parcel.router, self._name, effect)
+                self.site.send(effect.parcel.router, self._name, effect)
             elif isinstance(effect, d.Lost):
                 self._lost(effect)
             elif isinstance(effect, d.Flushed):
-                self._site.send(effect.router, self._name, effect)
+                self.site.send(effect.router, self._name, effect)
 
     def _accept(self, envelope: Envelope) -> None:
         routed, shard = Routed(self, envelope), self._shard
@@ -109,7 +110,7 @@ class Inbox:
         if shard is None:
             return
         try:
-            content = unpack_content(self._site.codec, envelope.message.body)
+            content = unpack_content(self.site.codec, envelope.message.body)
         except DecodeError as error:
             text = f"{decode_name(self._name)!r} did not handle the message, because it cannot be decoded: {error}"
             routed.fail(NotCallable(text))
@@ -128,17 +129,14 @@ class Inbox:
                 return
         # Only a message that has to wait is measured, because one from this node has to be encoded for that.
         begins = key in shard.active or (shard.is_open and key not in shard.waiting)
-        size = 0 if begins else size_of(self._site.codec, envelope.message.body)
+        size = 0 if begins else size_of(self.site.codec, envelope.message.body)
         shard.deliver(
             key,
             Request(method, tuple(args), kwargs, routed, content.chain, content.trace),
             Origin(envelope.router, content.sender, envelope.message.call, size),
         )
 
-    def submit(self, routed: "Routed", value: object, error: Exception | None) -> None:
-        self._site.transport.submit(self._handled, routed, value, error)
-
-    def _handled(self, routed: "Routed", value: object, error: Exception | None) -> None:
+    def handled(self, routed: "Routed", value: object, error: Exception | None) -> None:
         """Reply to the caller, if there is one."""
         if routed in self._unhandled:
             del self._unhandled[routed]
@@ -146,7 +144,7 @@ class Inbox:
 
     def _answer(self, envelope: Envelope, value: object, error: Exception | None) -> None:
         if envelope.message.call:
-            site, sequence = self._site, envelope.message.sequence
+            site, sequence = self.site, envelope.message.sequence
             kind, body = (
                 encode_value(site.codec, value) if error is None else encode_failure(site.codec, error)
             )
@@ -156,10 +154,10 @@ class Inbox:
     def _lost(self, effect: d.Lost) -> None:
         """Notify the router that messages may be lost. It does not confirm that they have arrived."""
         self.routers.pop(effect.router, None)
-        self._site.send(effect.router, self._name, effect)
+        self.site.send(effect.router, self._name, effect)
 
     def _forward(self, effect: d.Forward) -> None:
-        item, transport = effect.item, self._site.transport
+        item, transport = effect.item, self.site.transport
         if isinstance(item, Flush):  # it may have waited here since before the shard left
             if item.token == CONFIRMED:
                 self.routers.pop(item.router, None)
@@ -173,7 +171,7 @@ class Inbox:
             transport.send(effect.to, self._name, item)
         except (EncodeError, TooLarge) as error:
             term = decode_name(self._name)
-            log_about(self._site.node, term).error(
+            log_about(self.site.node, term).error(
                 "a message to the singleton %r was not forwarded to %s: %s", term, effect.to, error
             )
             if isinstance(item, Envelope):
@@ -181,17 +179,15 @@ class Inbox:
                 self._answer(item, None, NotCallable(text))
 
 
+@dataclass(slots=True, eq=False)
 class Routed:
     """The caller of a message that came from a router."""
 
-    __slots__ = ("_inbox", "envelope")
-
-    def __init__(self, inbox: Inbox, envelope: Envelope) -> None:
-        self._inbox = inbox
-        self.envelope = envelope
+    _inbox: Inbox
+    envelope: Envelope
 
     def reply(self, value: object) -> None:
-        self._inbox.submit(self, value, None)
+        self._inbox.site.transport.submit(self._inbox.handled, self, value, None)
 
     def fail(self, error: Exception) -> None:
-        self._inbox.submit(self, None, error)
+        self._inbox.site.transport.submit(self._inbox.handled, self, None, error)

@@ -9,19 +9,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from quorate.consensus import (
-    Store,
-    StoreError,
-)
-from quorate.core import (
-    DecodeError,
-    Disk,
-    Pid,
-    ProcessNode,
-    Ref,
-    Timer,
-    sleep,
-)
+from quorate.consensus import Store, StoreError
+from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
 from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
@@ -121,7 +110,7 @@ class Parts:
 
     def host_down(self, host: Pid) -> None:
         self.host.host_down(host)
-        self.router.host_down(host)
+        self.router.lost_links.add(host)
 
     def not_sent(self, host: Pid, name: bytes) -> None:
         self.host.not_sent(host, name)

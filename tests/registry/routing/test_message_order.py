@@ -244,8 +244,8 @@ class World:
     def heal(self, a: int, b: int) -> None:
         if not self.linked(a, b):
             self.down.remove(frozenset((a, b)))
-            self.routed(a, self.route[a].host_up(host_of(b)))
-            self.routed(b, self.route[b].host_up(host_of(a)))
+            self.routed(a, self.route[a].tick())
+            self.routed(b, self.route[b].tick())
 
     def converse(self, node: int) -> None:
         """Make a call, and deliver all that is in transit between its node and the owner. That makes the route steady."""
