@@ -4,28 +4,24 @@ All of it comes from this node's copy of the store, so it works without a quorum
 singletons does so in slices. A singleton is identified by its encoded name.
 """
 
-import asyncio
 import heapq
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
-from quorate.core import Pid
+from quorate.core import Pid, slices
 from quorate.hashing import Ring
 
 from .objects.singleton import Singleton
 from .placement.controller import Controller
 from .placement.forecast import forecast
 from .records.keys import decode_name, holds_singletons, is_partition
-from .records.members import Member
 from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
 from .records.timeline import Change, Reason
 from .singletons.host import Host
 from .singletons.ownership_machine import Phase
-
-T = TypeVar("T")
 
 AT_ONCE = 1000  # singletons that one turn of the loop looks at: a millisecond or two
 PLANNED_AT_ONCE = 200  # the same for a forecast
@@ -52,7 +48,7 @@ class Survey:
         nodes: Counter[str] = Counter()
         restarting: list[float] = []
         changes_of, since = self.directory.timeline.changes, self._host.site.clock.wall() - OFTEN_S
-        async for some in self._all():
+        async for some in slices(self._all(), AT_ONCE):
             for name, placed in some:
                 kinds["partitions" if is_partition(name) else "singletons"] += 1
                 state, node, _ = condition(self.directory, name, placed)
@@ -61,11 +57,8 @@ class Survey:
                     nodes[node] += 1
                 if state != FAILING and (changes := changes_of.get(placed)) and changes[-1].restarts >= OFTEN:
                     crashes = [one.at for one in changes if one.node is None and one.reason is Reason.EXITED]
-                    restarting += [
-                        at + OFTEN_S
-                        for at in crashes[-OFTEN : 1 - OFTEN]
-                        if len(crashes) >= OFTEN and at > since
-                    ]
+                    if len(crashes) >= OFTEN and crashes[-OFTEN] > since:
+                        restarting.append(crashes[-OFTEN] + OFTEN_S)
         return {
             "singletons": kinds["singletons"],
             "partitions": kinds["partitions"],
@@ -83,7 +76,7 @@ class Survey:
         """
         text, runs = text.lower(), []
         encoded = text.encode(errors="replace")
-        async for some in self._all():
+        async for some in slices(self._all(), AT_ONCE):
             run = []
             for name, placed in some:
                 state, node, _ = condition(self.directory, name, placed)
@@ -98,7 +91,7 @@ class Survey:
                 run.append((-since if order == "changed" else _URGENCY[state] * (order == "state"), name))
             runs.append(sorted(run))
         found: list[tuple[float, bytes]] = []
-        async for part in _slices(islice(heapq.merge(*runs), offset + limit), AT_ONCE):
+        async for part in slices(islice(heapq.merge(*runs), offset + limit), AT_ONCE):
             found += part
         rows = [self.row(name) for _, name in found[offset:]]
         return {"total": sum(map(len, runs)), "rows": [row for row in rows if row is not None]}
@@ -152,7 +145,8 @@ class Survey:
 
     def ring(self) -> list[list[Any]]:
         """The ring, as pairs of a node and a length, which add up to `ARCS`."""
-        able = {one.node: one.weight for one in self._members() if one.exports and not one.draining}
+        members = self.directory.members.values()
+        able = {one.node: one.weight for one in members if one.exports and not one.draining}
         return [list(arc) for arc in Ring(able).arcs(ARCS)]
 
     async def forecast(self, leaving: str | None) -> dict[str, Any]:
@@ -161,34 +155,26 @@ class Survey:
         if leaving is not None:
             members.pop(leaving, None)
         elif members:
-            model = max(self._members(), key=lambda one: (len(one.exports) * (one.weight > 0), one.weight))
+            model = max(members.values(), key=lambda one: (len(one.exports) * (one.weight > 0), one.weight))
             host = Pid(NEW_NODE, 1, 1)
             members[NEW_NODE] = replace(model, node=NEW_NODE, host=host, draining=False, cordoned=False)
         wanted = []
-        async for names in _slices(list(self.directory.wants), PLANNED_AT_ONCE):
+        async for names in slices(list(self.directory.wants), PLANNED_AT_ONCE):
             wanted += [one for name in names if (one := self._controller.look(name)) is not None]
         moves: dict[tuple[str | None, str | None], dict[str, Any]] = {}
-        async for steps in _slices(forecast(members, wanted), PLANNED_AT_ONCE):
+        async for steps in slices(forecast(members, wanted), PLANNED_AT_ONCE):
             for one, goal in filter(None, steps):
                 inside = self.inside(one.name)
                 want = self.directory.wants.get(one.name)
-                if (
-                    inside
-                    and want is not None
-                    and not want.paused
-                    and (leaving is not None or goal is not None)
-                ):
-                    empty: dict[str, Any] = {
-                        "from": one.assigned,
-                        "to": goal,
-                        "count": 0,
-                        "pinned": 0,
-                        "names": [],
-                    }
-                    move = moves.setdefault((one.assigned, goal), empty)
-                    move["count"] += len(inside)
-                    move["pinned"] += len(inside) * (one.pin is not None and one.pin == one.assigned)
-                    move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))
+                if not inside or want is None or want.paused or (leaving is None and goal is None):
+                    continue
+                move = moves.setdefault(
+                    (one.assigned, goal),
+                    {"from": one.assigned, "to": goal, "count": 0, "pinned": 0, "names": []},
+                )
+                move["count"] += len(inside)
+                move["pinned"] += len(inside) * (one.pin is not None and one.pin == one.assigned)
+                move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))
         return {"moves": sorted(moves.values(), key=lambda move: -move["count"])}
 
     def inside(self, placed: bytes) -> dict[bytes, None]:
@@ -197,20 +183,13 @@ class Survey:
             return self.directory.rosters.get(placed, {})
         return {placed: None}
 
-    def _members(self) -> Iterable[Member]:
-        return self.directory.members.values()
-
-    def _all(self) -> AsyncIterator[list[tuple[bytes, bytes]]]:
-        """Slices of all names, each with the name of what is placed: its partition, or itself."""
-
-        def pairs() -> Iterator[tuple[bytes, bytes]]:
-            partitioned = self.directory.partitioned
-            for placed in list(self.directory.wants):
-                for name in list(self.inside(placed)):
-                    if not (name in partitioned and partitioned[name].removed):
-                        yield name, placed
-
-        return _slices(pairs(), AT_ONCE)
+    def _all(self) -> Iterator[tuple[bytes, bytes]]:
+        """All names, each with the name of what is placed: its partition, or itself."""
+        partitioned = self.directory.partitioned
+        for placed in list(self.directory.wants):
+            for name in list(self.inside(placed)):
+                if not (name in partitioned and partitioned[name].removed):
+                    yield name, placed
 
 
 def shown(name: bytes) -> str:
@@ -232,11 +211,3 @@ def _described(change: Change) -> dict[str, Any]:
         "fence": change.fence,
         "reason": change.reason.format(change.before),
     }
-
-
-async def _slices(items: Iterable[T], size: int) -> AsyncIterator[list[T]]:
-    """Yield lists of items. The loop takes a turn after each."""
-    remaining = iter(items)
-    while some := list(islice(remaining, size)):
-        yield some
-        await asyncio.sleep(0)

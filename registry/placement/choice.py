@@ -17,7 +17,7 @@ A node on which a singleton did not start is left out, unless it started on none
 """
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from math import ceil
@@ -85,6 +85,9 @@ class _Pool:
         self.mixed = any(version != highest for version in versions.values())
         self.newest = dict.fromkeys(node for node in self.weights if versions[node] == highest)
 
+    def takes(self, wanted: PlacementInput, node: str | None) -> bool:
+        return node in self.weights and node not in wanted.excluded
+
 
 class _Group:
     """Singletons that are balanced together, and how many are assigned to each node."""
@@ -108,7 +111,7 @@ class Choice:
             if one.weight > 0 and one.exports and not one.draining
         }
         self._ring: Ring = Ring(able) if before is None else before._ring.with_nodes(able)
-        self._groups: dict[object, _Group] = {}  # siblings by their `apart`
+        self._groups: dict[object, _Group] = defaultdict(_Group)  # siblings by their `apart`
         self._counted: dict[bytes, object] = {}  # the key of each singleton's group
 
     def count(self, wanted: PlacementInput, node: str | None) -> list[str]:
@@ -117,9 +120,7 @@ class Choice:
         if self._counted.get(wanted.name) == key and self._groups[key].nodes[wanted.name] == node:
             return []
         changed = self.forget(wanted.name)
-        group = self._groups.get(key)
-        if group is None:
-            group = self._groups[key] = _Group()
+        group = self._groups[key]
         self._counted[wanted.name], group.nodes[wanted.name] = key, node
         group.loads[node] += 1
         return changed if wanted.apart is None else [*changed, wanted.apart]
@@ -152,15 +153,11 @@ class Choice:
         """The node where a singleton should run, or None if there is none. It must be counted where it is assigned."""
         pool = self._pool(wanted)
         holder = wanted.assigned if self.may_stay(wanted) else None
-        if wanted.pin in pool.weights and wanted.pin not in wanted.excluded:
+        if pool.takes(wanted, wanted.pin):
             return wanted.pin
         if holder is not None and (pool.mixed or holder in pool.cordoned):
             return holder
-        if (
-            wanted.assigned not in self._members
-            and wanted.owner in pool.weights
-            and wanted.owner not in wanted.excluded
-        ):
+        if wanted.assigned not in self._members and pool.takes(wanted, wanted.owner):
             return wanted.owner  # the target of its move is gone
         nodes: Collection[str] = pool.newest
         if wanted.excluded:
@@ -189,17 +186,12 @@ class Choice:
             return others[node] / pool.weights[node], zones[self._members[node].labels.zone]
 
         here = crowding(wanted.assigned) if wanted.assigned is not None and wanted.assigned in nodes else None
-        if here == (
-            0,
-            min(zones[zone] for zone in pool.zones),
-        ):  # the usual case, without a look at all nodes
-            return wanted.assigned
+        if here == (0, min(zones[zone] for zone in pool.zones)):
+            return wanted.assigned  # the usual case, without a look at all nodes
         least = min(map(crowding, nodes))
-        return (
-            wanted.assigned
-            if here == least
-            else self._pick(wanted, nodes, lambda node: crowding(node) == least)
-        )
+        if here == least:
+            return wanted.assigned
+        return self._pick(wanted, nodes, lambda node: crowding(node) == least)
 
     def _arrival(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
@@ -224,9 +216,8 @@ class Choice:
             return total * pool.weights[node] / pool.weight
 
         if rebalance and group.to_fill is None:
-            arriving = (
-                1 - sum(loads[node] for node in pool.weights) / total
-            )  # each node gets its part of those
+            # Each node gets its part of the singletons that are still to arrive.
+            arriving = 1 - sum(loads[node] for node in pool.weights) / total
             group.to_fill = dict.fromkeys(
                 node for node in pool.weights if loads[node] < share(node) * (1 / FACTOR - arriving)
             )
@@ -254,7 +245,7 @@ class Choice:
         pool = self._pool(wanted)
         if wanted.apart is not None:
             return wanted.apart
-        pinned = wanted.pin in pool.weights and wanted.pin not in wanted.excluded
+        pinned = pool.takes(wanted, wanted.pin)
         return pool, pinned, wanted.kind if wanted.partition else None
 
     def _pool(self, wanted: PlacementInput) -> _Pool:

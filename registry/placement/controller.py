@@ -21,7 +21,7 @@ from quorate.registry.routing.transport import SingletonTransport
 
 from .choice import PlacementInput
 from .exclusions import Exclusions
-from .placement import MAX_MOVES, SETTLE_S, Assign, Planner
+from .placement import Assign, Planner
 
 log = logging.getLogger("quorate.registry")
 
@@ -40,8 +40,8 @@ class Controller:
         transport: SingletonTransport,
         *,
         clear: Callable[[bytes], Coroutine[Any, Any, None]],
-        max_moves: int = MAX_MOVES,
-        settle_s: float = SETTLE_S,
+        max_moves: int,
+        settle_s: float,
     ) -> None:
         """`clear(name)` deletes what a removed singleton has left in the store."""
         self._store = store

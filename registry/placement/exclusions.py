@@ -7,7 +7,7 @@ class or pin, or a manual move) clears its exclusions.
 Each node builds this table from the start failures in the store, so it survives a change of the leader.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from heapq import heappop, heappush
 
 from quorate.core import backoff_s
@@ -31,57 +31,40 @@ class _Failures:
     exclusions: int = 0
 
 
-@dataclass(slots=True)
-class _Record:
-    """The failures of a singleton with the spec of `revision`."""
-
-    revision: int
-    nodes: dict[Start, _Failures] = field(default_factory=dict)
-
-
 class Exclusions:
     """The excluded nodes of all singletons. `now` is in seconds and never decreases."""
 
     def __init__(self) -> None:
-        self._records: dict[bytes, _Record] = {}
-        self._ends: list[tuple[float, bytes]] = []  # a heap: when to consider a singleton again
+        self._records: dict[tuple[bytes, int], dict[Start, _Failures]] = {}  # by name and revision
+        self._ends: list[tuple[float, bytes, int]] = []  # a heap: when to consider a singleton again
 
     def failed(self, name: bytes, revision: int, node: Start, now: float) -> None:
         """The singleton, with the spec of `revision`, did not start on a node."""
-        record = self._records.get(name)
-        if record is None or record.revision != revision:
-            record = self._records[name] = _Record(revision)
-        failures = record.nodes.setdefault(node, _Failures())
+        failures = self._records.setdefault((name, revision), {}).setdefault(node, _Failures())
         failures.tries += 1
         if now < failures.until:
             return  # an excluded node is tried only if the singleton starts nowhere
         if failures.tries >= TRIES:
             failures.until = now + backoff_s(failures.exclusions, FIRST_S, LONGEST_S)
             failures.exclusions += 1
-            heappush(self._ends, (failures.until, name))
+            heappush(self._ends, (failures.until, name, revision))
         else:
             failures.until = now
-        heappush(self._ends, (failures.until + FORGET_S, name))
+        heappush(self._ends, (failures.until + FORGET_S, name, revision))
 
     def of(self, name: bytes, revision: int, now: float) -> list[Start]:
         """The nodes that are excluded now, the one whose exclusion ends first at the front."""
-        record = self._records.get(name)
-        if record is None or record.revision != revision:
-            return []
-        found = [(failures.until, node) for node, failures in record.nodes.items() if now < failures.until]
+        nodes = self._records.get((name, revision), {})
+        found = [(failures.until, node) for node, failures in nodes.items() if now < failures.until]
         return [node for _, node in sorted(found)]
 
     def ended(self, now: float) -> list[bytes]:
         """Some singletons for which a node may be tried again, and possibly others. The next call returns the next ones."""
         names: dict[bytes, None] = {}
         while self._ends and self._ends[0][0] <= now and len(names) < AT_ONCE:
-            names[heappop(self._ends)[1]] = None
-        for name in names:
-            record = self._records.get(name)
-            if record is not None:
-                for node, failures in list(record.nodes.items()):
-                    if failures.until + FORGET_S <= now:
-                        del record.nodes[node]
-                if not record.nodes:
-                    del self._records[name]
+            _, name, revision = heappop(self._ends)
+            names[name] = None
+            nodes = self._records.pop((name, revision), {})
+            if recent := {node: one for node, one in nodes.items() if now < one.until + FORGET_S}:
+                self._records[name, revision] = recent
         return list(names)

@@ -8,7 +8,7 @@ worst result is a refused change.
 immediately. Running ones move a few at a time:
 
 * For each pair of nodes, at most `max_moves` singletons move from one to the other at a time, or one in 500 of
-  all singletons if that is more. A move that takes longer than `patience_s` continues but no longer counts, so a singleton that
+  all singletons if that is more. A move that takes longer than `PATIENCE_S` continues but no longer counts, so a singleton that
   cannot move does not delay the others.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
 
@@ -55,12 +55,10 @@ class Planner:
         *,
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
-        patience_s: float = PATIENCE_S,
     ) -> None:
         self._look = look
         self._max_moves = self._move_limit = max_moves
         self._settle_s = settle_s
-        self._patience_s = patience_s
         self._members: Mapping[str, Member] = {}
         self._choice = Choice({})
         self._slice = SLICE
@@ -68,9 +66,7 @@ class Planner:
         self._due: dict[bytes, None] = {}  # singletons to consider
         self._rest: list[bytes] = []  # those to consider because the members have changed
         self._uncounted: list[bytes] = []  # those that `_choice` does not know yet
-        self._regrouped: dict[
-            str, float
-        ] = {}  # when to consider groups of siblings again; the first one first
+        self._regrouped: dict[str, float] = {}  # when to consider groups of siblings again, in order
         self._moves: dict[bytes, Pair] = {}  # moves in progress
         # Moves that count, and until when; the oldest first. Those of singletons, and those of partitions.
         self._counted: tuple[dict[bytes, float], ...] = ({}, {})
@@ -114,11 +110,8 @@ class Planner:
         cut = max(0, len(self._rest) - self._slice + len(due))
         rebalance = {name: name in self._queued for name in due} | dict.fromkeys(self._rest[cut:], True)
         del self._rest[cut:]
-        found: list[Assign] = []
-        for name, fully in rebalance.items():
-            if (assign := self._consider(name, now, rebalance=fully)) is not None:
-                found.append(assign)
-        return found + self._admit(now)
+        found = [self._consider(name, now, rebalance=fully) for name, fully in rebalance.items()]
+        return [*filter(None, found), *self._admit(now)]
 
     def looked_at_all(self) -> bool:
         """Whether nothing is left to consider for now."""
@@ -187,7 +180,7 @@ class Planner:
             del self._moves[name]
         else:
             self._moves[name] = pair
-            self._counted[partition][name] = now + self._patience_s * (PARTITION_PATIENCE if partition else 1)
+            self._counted[partition][name] = now + PATIENCE_S * (PARTITION_PATIENCE if partition else 1)
             self._counts[pair] += 1
 
     def _uncount(self, name: bytes) -> None:

@@ -48,9 +48,7 @@ from quorate.registry.records.singleton_records import SingletonSpec, decode_own
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
 LOOK_S = 0.05  # how often to look whether a removed singleton has stopped
-STOPPING_S = (
-    70.0  # for a singleton that was removed: its jobs may take 30 s, and then the message in progress as long
-)
+STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then the message in progress
 
 
 def left_by(name: bytes) -> list[Op]:
@@ -165,10 +163,8 @@ class Wants:
 
     async def remove(self, name: object, timeout_s: float | None) -> None:
         """Remove a singleton, and wait until it has stopped. Raises `SingletonError` if it does not exist or does not stop."""
-        key, until = (
-            self._key(name),
-            self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s),
-        )
+        key = self._key(name)
+        until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
         own, want = Get(OWNERS + key), await self._store.get(WANTS + key, timeout_s=timeout_s)
         if want is None:
             raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
@@ -304,9 +300,8 @@ class Wants:
     async def _add_partition(self, name: bytes, timeout_s: float | None) -> bytes:
         part = partition_named(name)
         put = Put(WANTS + name, encode_spec(self._codec, SingletonSpec(part.kind, part.number)))
-        renamed = (
-            [] if holds_singletons(name) else [identity_key(part.kind)]
-        )  # a singleton's record has its class
+        # A singleton's record has its class, so only entities need an identity.
+        renamed = [] if holds_singletons(name) else [identity_key(part.kind)]
         guard = [absent(key) for key in (WANTS + name, *renamed)]
         result = await self._store.txn(guard, [put], list(map(Get, renamed)), timeout_s=timeout_s)
         identity = None if result.succeeded else next(iter(result.results), None)

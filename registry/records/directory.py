@@ -4,7 +4,7 @@ It is a cache; the store is the authority.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -71,13 +71,13 @@ class Directory:
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
         self.left_at: dict[str, float] = {}  # when this node last saw each of them lose its session
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
+        self.known_as_of = float("-inf")  # and all that were made before this time
         self.timeline = Timeline(store, clock, self.wants, self.members)
         self.version = 0  # rises with each change of the records
         self._store = store
         self._codec = codec
         self._clock = clock
         self._listener: DirectoryListener | None = None
-        self.known_as_of = float("-inf")  # and all that were made before this time
         self._next_known = 0
         self._next_as_of = float("-inf")
         self._backlog = Backlog(clock)
@@ -95,17 +95,25 @@ class Directory:
 
     def open(self) -> None:
         """Read this node's copy of the store, and follow its changes from now on."""
-        takes = (
-            (WANTS, self._want),
-            (MEMBERS, self._member),
-            (ASSIGNMENTS, self._place),
-            (OWNERS, self._owner),
-            (FAILURES, self._failure),
-        )
-        for prefix, take in takes:
-            items = self._store.peek_range(prefix).value
-            self._backlog.add(partial(self._take, take), items)
-            self._watches.append(self._store.watch(prefix, partial(self._each, take)))
+        self._follow(WANTS, self._want)
+        self._follow(MEMBERS, self._member)
+        self._follow(ASSIGNMENTS, self._place)
+        self._follow(OWNERS, self._owner)
+        self._follow(FAILURES, self._failure)
+
+    def _follow(self, prefix: bytes, take: Callable[[bytes, KeyValue | None, int], None]) -> None:
+        """Call `take(name, item, revision)` for each record with this prefix, and for each change."""
+
+        def found(item: KeyValue) -> None:
+            self.version += 1
+            take(item.key.removeprefix(prefix), item, item.mod_revision)
+
+        def changed(event: Event) -> None:
+            self.version += 1
+            take(event.key.removeprefix(prefix), event.now, event.revision)
+
+        self._backlog.add(found, self._store.peek_range(prefix).value)
+        self._watches.append(self._store.watch(prefix, partial(self._backlog.add, changed)))
 
     def listen(self, listener: DirectoryListener) -> None:
         """Report everything that is known to the listener, and then every change. Must be called once."""
@@ -211,17 +219,6 @@ class Directory:
         """The time before which no node tries to start a singleton, because it has failed."""
         return self._failed_at[name] + self.failures[name].rest_s if self.has_failed(name) else float("-inf")
 
-    def _each(self, take: Callable[[bytes, KeyValue | None, int], None], events: Sequence[Event]) -> None:
-        self._backlog.add(partial(self._apply, take), events)
-
-    def _apply(self, take: Callable[[bytes, KeyValue | None, int], None], event: Event) -> None:
-        self.version += 1
-        take(event.key, event.now, event.revision)
-
-    def _take(self, take: Callable[[bytes, KeyValue | None, int], None], item: KeyValue) -> None:
-        self.version += 1
-        take(item.key, item, item.mod_revision)
-
     def _read(self, decode: Callable[[Codec, KeyValue], T], item: KeyValue | None) -> T | None:
         if item is None:
             return None
@@ -234,8 +231,7 @@ class Directory:
     def _count(self, name: bytes) -> None:
         self.tally.update(name, self.spec(name), owned=name in self.owners, failing=name in self.failures)
 
-    def _want(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        name = key[len(WANTS) :]
+    def _want(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         before, want = self.wants.get(name), self._read(decode_spec, item)
         partitioned = want if want is not None and want.partitioned else None
         if partitioned is not None or name in self.partitioned:
@@ -265,15 +261,13 @@ class Directory:
             if self._listener is not None:
                 self._listener.partitioned_changed(partition, name)
 
-    def _place(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        name = key[len(ASSIGNMENTS) :]
+    def _place(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         node = self._read(decode_assignment, item)
         _set(self.places, name, None if node is None else (node, revision))
         if self._listener is not None:
             self._listener.place_changed(name)
 
-    def _owner(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        name = key[len(OWNERS) :]
+    def _owner(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         own = self._read(decode_owner, item)
         if self._listener is None:
             self.timeline.found(name, own)
@@ -285,8 +279,7 @@ class Directory:
         if self._listener is not None:
             self._listener.owner_changed(name, own, revision)
 
-    def _failure(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        name = key[len(FAILURES) :]
+    def _failure(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         _set(self.failures, name, self._read(decode_failure, item))
         _set(self._failed_at, name, self._clock.monotonic() if name in self.failures else None)
         self._count(name)
@@ -294,8 +287,8 @@ class Directory:
             self._listener.failure_changed(name)
             self._listener.place_changed(name)
 
-    def _member(self, key: bytes, item: KeyValue | None, revision: int) -> None:
-        node = key[len(MEMBERS) :].decode(errors="replace")
+    def _member(self, name: bytes, item: KeyValue | None, revision: int) -> None:
+        node = name.decode(errors="replace")
         before, now = self.members.get(node), self._read(decode_member, item)
         _set(self.members, node, now)
         if now is not None:
@@ -310,7 +303,7 @@ class Directory:
             self._listener.members_changed()
             self._backlog.add(self._listener.place_changed, list(self.failures))
         if (before and before.host) != (now and now.host):
-            names = [name for name, (where, _) in self.places.items() if where == node]
+            names = [placed for placed, (where, _) in self.places.items() if where == node]
             self._backlog.add(self._listener.place_changed, names)
 
 

@@ -24,14 +24,16 @@ class Tally:
 
     def update(self, name: bytes, want: SingletonSpec | None, *, owned: bool, failing: bool) -> None:
         """A record of this name has changed."""
-        should_run = want is not None and not want.paused
-        _include(self.paused, name, want is not None and want.paused)
-        _include(
-            self.unowned,
-            name,
-            want is not None and should_run and not want.partitioned and not (owned or failing),
-        )
-        _include(self.failing, name, should_run and failing)
+        for names in (self.paused, self.failing, self.unowned):
+            names.discard(name)
+        if want is None:
+            return
+        if want.paused:
+            self.paused.add(name)
+        elif failing:
+            self.failing.add(name)
+        elif not owned and not want.partitioned:
+            self.unowned.add(name)
 
     def owner_changed(
         self, name: bytes, want: SingletonSpec | None, before: OwnerRecord | None, now: OwnerRecord | None
@@ -45,10 +47,3 @@ class Tally:
                 self.ownerships_ended += 1
         if now is not None:
             self._owned.setdefault(now.node, set()).add(name)
-
-
-def _include(names: set[bytes], name: bytes, included: bool) -> None:
-    if included:
-        names.add(name)
-    else:
-        names.discard(name)

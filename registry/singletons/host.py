@@ -138,9 +138,8 @@ class Host:
         keeper = self.keeper
         if isinstance(item, ParkedStateRequest):
             if (owner := self.owners.get(name)) is not None and owner.machine.session != self._session:
-                owner.session_lost(
-                    owner.machine.session
-                )  # a new owner waits for the state, so do not wait for its turn
+                # A new owner waits for the state, so this one does not wait for its turn.
+                owner.session_lost(owner.machine.session)
             keeper.asked(name, item)
         elif isinstance(item, ParkedStateRefused):
             keeper.refused(name, item.fence, item.error)
@@ -177,11 +176,10 @@ class Host:
         owner.caught_up_to(directory.known_revision)
         if directory.known_as_of > last_came:
             owner.inbox.perform(owner.inbox.machine.refuse_beyond(directory.known_revision))
-        if not owner.inbox.machine.waiting and directory.is_wanted(name):
+        waiting = owner.inbox.machine.waiting
+        if not waiting and directory.is_wanted(name):
             return
-        busy = (
-            owner.inbox.machine.waiting or owner.tenure is not None or owner.machine.phase is not Phase.IDLE
-        )
+        busy = waiting or owner.tenure is not None or owner.machine.phase is not Phase.IDLE
         if busy or (owner.gained and self.site.now() < last_came + FREE_AFTER_S):
             self._waiting[name] = last_came
         else:  # there is no such shard

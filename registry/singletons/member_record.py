@@ -25,13 +25,7 @@ class MemberRecord:
         self.first_session = 0
         self._host = host
         site = self._site = host.site
-        self._identities = Identities(
-            site.node,
-            site.store,
-            site.directory,
-            site.transport.task,
-            self.changed,
-        )
+        self._identities = Identities(site.node, site.store, site.directory, site.task, self.changed)
         self._weight = weight
         self._labels = labels
         self._listed = listed
@@ -77,13 +71,7 @@ class MemberRecord:
                 and self._host.keeper.has_nothing_from_before(session)
             )
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
-        if (
-            session
-            and self._listed
-            and not self._clears_up()
-            and not self._writing
-            and self._written != (session, self._member())
-        ):
+        if session and self._listed and not self._clears_up() and not self._writing and self._unwritten():
             self._writing = True
             self._site.transport.task(self._put_member())
 
@@ -98,18 +86,19 @@ class MemberRecord:
             self._clears_up_until = float("-inf")
         return False
 
+    def _unwritten(self) -> tuple[int, Member] | None:
+        """The present session and record, unless the store has them or there is no session."""
+        session, member = self._site.store.session.id, self._member()
+        return (session, member) if session and self._written != (session, member) else None
+
     async def _put_member(self) -> None:
         try:
-            while True:
-                session, member = self._site.store.session.id, self._member()
-                if not session or self._written == (session, member):
-                    return
+            while unwritten := self._unwritten():
+                session, member = unwritten
+                put = Put(member_key(member.node), encode_member(self._site.codec, member), session)
                 try:
-                    value = encode_member(self._site.codec, member)
-                    await self._site.store.txn(
-                        [], [Put(member_key(member.node), value, session)], urgent=True
-                    )
-                    self._written = (session, member)
+                    await self._site.store.txn([], [put], urgent=True)
+                    self._written = unwritten
                 except SessionLost:
                     continue
                 except StoreError as error:

@@ -22,7 +22,7 @@ Every method takes the time in seconds and returns the effects to perform, in or
 
 from enum import Enum
 
-from quorate.core import Pid, record
+from quorate.core import Pid, backoff_s, record
 from quorate.registry.records.singleton_records import STEADY_S, Owner, OwnerRecord, Target
 
 FIRST_DELAY_S = 0.1
@@ -30,8 +30,14 @@ MAX_DELAY_S = 5.0
 LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was too large
 
 
+class Effect:
+    """What the owner has to do. "Then" names the events with which it reports the result."""
+
+    __slots__ = ()
+
+
 @record(frozen=True, slots=True)
-class Acquire:
+class Acquire(Effect):
     """Become the owner, if there is none and the assignment has not changed. Then: `acquired` or `acquire_failed`."""
 
     op: int
@@ -40,7 +46,7 @@ class Acquire:
 
 
 @record(frozen=True, slots=True)
-class Start:
+class Start(Effect):
     """Start the process, gated by this ownership's session, and let it take over.
 
     Then: `process_started` or `exited`.
@@ -50,7 +56,7 @@ class Start:
 
 
 @record(frozen=True, slots=True)
-class HandOver:
+class HandOver(Effect):
     """Hold the mailbox, and let the process hand over.
 
     Then: `handed_over`, `cannot_move`, `prepare_failed`, `stayed` or `exited`.
@@ -61,7 +67,7 @@ class HandOver:
 
 
 @record(frozen=True, slots=True)
-class Prepare:
+class Prepare(Effect):
     """Send the state that was handed over to the target. Then: `prepared` or `prepare_failed`."""
 
     fence: int
@@ -70,7 +76,7 @@ class Prepare:
 
 
 @record(frozen=True, slots=True)
-class Commit:
+class Commit(Effect):
     """Make the target the owner, if this ownership and the target's session are alive.
 
     Then: `commit_answered` or `commit_failed`.
@@ -83,7 +89,7 @@ class Commit:
 
 
 @record(frozen=True, slots=True)
-class Reclaim:
+class Reclaim(Effect):
     """Renew this host's own record. Then: `reclaimed` or `reclaim_failed`."""
 
     fence: int
@@ -91,21 +97,21 @@ class Reclaim:
 
 
 @record(frozen=True, slots=True)
-class Renewed:
+class Renewed(Effect):
     """The ownership continues under a new fence."""
 
     own: OwnerRecord
 
 
 @record(frozen=True, slots=True)
-class Resume:
+class Resume(Effect):
     """The process takes its own state back, and continues with its mailbox. Then: nothing, or `exited`."""
 
     fence: int
 
 
 @record(frozen=True, slots=True)
-class Abandon:
+class Abandon(Effect):
     """Notify the target that it does not need the state any more."""
 
     fence: int
@@ -114,7 +120,7 @@ class Abandon:
 
 
 @record(frozen=True, slots=True)
-class Depart:
+class Depart(Effect):
     """The ownership has moved: stop the process, and forward its unhandled messages to the new owner."""
 
     fence: int
@@ -122,14 +128,14 @@ class Depart:
 
 
 @record(frozen=True, slots=True)
-class Ended:
+class Ended(Effect):
     """The ownership has ended, or will in a moment, and its process is dead: return the unhandled messages."""
 
     fence: int
 
 
 @record(frozen=True, slots=True)
-class Release:
+class Release(Effect):
     """Remove this host's own record, if it is still there. Then: `released` or `release_failed`."""
 
     op: int
@@ -137,7 +143,7 @@ class Release:
 
 
 @record(frozen=True, slots=True)
-class Park:
+class Park(Effect):
     """The session is lost: stop the process, and keep its state for later (if `started`). Then: `parked`."""
 
     fence: int
@@ -145,44 +151,24 @@ class Park:
 
 
 @record(frozen=True, slots=True)
-class Retire:
+class Retire(Effect):
     """Let the process hand over into the checkpoint, and give up the ownership. Then: `retired` or `exited`."""
 
     fence: int
 
 
 @record(frozen=True, slots=True)
-class Remove:
+class Remove(Effect):
     """The singleton was removed: stop the process, without keeping its state. Then: `exited`."""
 
     fence: int
 
 
 @record(frozen=True, slots=True)
-class Wait:
+class Wait(Effect):
     """Call `woken` after `delay_s` seconds."""
 
     delay_s: float
-
-
-Effect = (
-    Acquire
-    | Start
-    | HandOver
-    | Prepare
-    | Commit
-    | Reclaim
-    | Renewed
-    | Resume
-    | Abandon
-    | Depart
-    | Ended
-    | Release
-    | Park
-    | Retire
-    | Remove
-    | Wait
-)
 
 
 class Phase(Enum):
@@ -203,32 +189,6 @@ _HAS_PROCESS = frozenset({Phase.RUNNING, Phase.LEAVING, Phase.COMMITTING, Phase.
 class Ownership:
     """The state machine of one name on the host `me`. `where` is where the singleton was last assigned to."""
 
-    __slots__ = (
-        "_attempt",
-        "_done",
-        "_failures",
-        "_move_failures",
-        "_move_not_before",
-        "_not_before",
-        "_op",
-        "_removing",
-        "_rests_until",
-        "_started_at",
-        "_target",
-        "closing",
-        "fence",
-        "me",
-        "own",
-        "own_revision",
-        "paused",
-        "phase",
-        "session",
-        "started",
-        "wanted",
-        "where",
-        "where_revision",
-    )
-
     def __init__(self, me: Pid) -> None:
         self.me = me
         self.phase = Phase.IDLE
@@ -247,7 +207,7 @@ class Ownership:
         self._done = 0
         self._op = 0
         self._attempt = 0
-        self._target: Pid | None = None
+        self.target: Pid | None = None  # the host that the singleton is being handed over to
         self._failures = 0
         self._not_before = float("-inf")
         self._rests_until = float("-inf")
@@ -259,11 +219,6 @@ class Ownership:
     def attempt(self) -> int:
         """How many times this host has tried to hand the singleton over."""
         return self._attempt
-
-    @property
-    def target(self) -> Pid | None:
-        """The host that the singleton is being handed over to."""
-        return self._target
 
     def retry_s(self, now: float) -> float:
         """The number of seconds until this host tries again to become the owner."""
@@ -332,7 +287,7 @@ class Ownership:
         if self.phase is Phase.ACQUIRING and op == self._op:
             self.phase = Phase.IDLE
             if own is None or own.host != self.me:
-                self._back_off(now, FIRST_DELAY_S)
+                self._not_before = now + FIRST_DELAY_S
         return self.owner_changed(own, revision, now)
 
     def acquire_failed(self, op: int, now: float) -> list[Effect]:
@@ -365,7 +320,7 @@ class Ownership:
         """The process is held and has handed its state over."""
         if not self._leaving(fence, attempt):
             return []
-        target = self._target
+        target = self.target
         if target is None or self.where is None or self.where.host != target:
             return self._resume(now)
         return [Prepare(fence, attempt, target)]
@@ -373,8 +328,7 @@ class Ownership:
     def stayed(self, fence: int, attempt: int, now: float) -> list[Effect]:
         """The process could not hand over in time, and continues as before."""
         if self._leaving(fence, attempt):
-            self.phase = Phase.RUNNING
-            self._back_off_move(now)
+            self._stay(now)
             return self._next(now)
         return []
 
@@ -382,9 +336,9 @@ class Ownership:
         """The target has the state, and keeps it while its session `session` is alive."""
         if not self._leaving(fence, attempt):
             return []
-        assert self._target is not None
+        assert self.target is not None
         self.phase = Phase.COMMITTING
-        return [Commit(fence, attempt, self._target, session)]
+        return [Commit(fence, attempt, self.target, session)]
 
     def prepare_failed(self, fence: int, attempt: int, now: float) -> list[Effect]:
         """The target does not reply, or cannot take the state."""
@@ -499,7 +453,7 @@ class Ownership:
         if now < self._move_not_before:
             return [Wait(self._move_not_before - now)]
         self.phase = Phase.LEAVING
-        self._target = where.host
+        self.target = where.host
         self._attempt += 1
         return [HandOver(self.fence, self._attempt)]
 
@@ -521,15 +475,12 @@ class Ownership:
     def _resume(self, now: float, delay_s: float = 0.0) -> list[Effect]:
         """Call off the move: the same process continues."""
         # Any commit that was sent to the store has failed, or can only fail now.
-        self.phase = Phase.RUNNING
-        effects = self._abandon()
-        self._back_off_move(now)
-        self._move_not_before = max(self._move_not_before, now + delay_s)
-        return [*effects, Resume(self.fence), *self._next(now)]
+        self._stay(now, delay_s)
+        return [*self._abandon(), Resume(self.fence), *self._next(now)]
 
     def _abandon(self) -> list[Effect]:
         """The target does not need the state any more, unless a commit has succeeded or still may."""
-        target, self._target = self._target, None
+        target, self.target = self.target, None
         if target is None or self.phase in (Phase.COMMITTING, Phase.UNCERTAIN):
             return []
         return [Abandon(self.fence, self._attempt, target)]
@@ -546,12 +497,12 @@ class Ownership:
         self.phase = Phase.PARKING
         return [*effects, Park(self.fence, self.started)]
 
-    def _back_off(self, now: float, delay_s: float | None = None) -> None:
-        if delay_s is None:
-            delay_s = min(MAX_DELAY_S, FIRST_DELAY_S * 2.0**self._failures)
-            self._failures = min(self._failures + 1, 16)
-        self._not_before = now + delay_s
+    def _back_off(self, now: float) -> None:
+        self._not_before = now + backoff_s(self._failures, FIRST_DELAY_S, MAX_DELAY_S)
+        self._failures += 1
 
-    def _back_off_move(self, now: float) -> None:
-        self._move_not_before = now + min(MAX_DELAY_S, FIRST_DELAY_S * 2.0**self._move_failures)
-        self._move_failures = min(self._move_failures + 1, 16)
+    def _stay(self, now: float, delay_s: float = 0.0) -> None:
+        """A move has failed. The next one begins after `delay_s` at the earliest."""
+        self.phase = Phase.RUNNING
+        self._move_not_before = now + max(delay_s, backoff_s(self._move_failures, FIRST_DELAY_S, MAX_DELAY_S))
+        self._move_failures += 1
