@@ -24,7 +24,7 @@ from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
 NOT_KNOWN = b""  # no encoded state is empty
 # How long a state waits for that of a later owner, which may contain it: its node is away, or back.
 AWAY_S, BACK_S = 20.0, 1.0
-OVERLAP = "both this state and that of the owner contain an earlier one, and it is not known what they have in common"
+OVERLAP = "this state contains an earlier one that the owner may have too, and it is not known what they have in common"
 
 Found = StateTransfer | ParkedStateOffer
 
@@ -61,16 +61,27 @@ class Custody:
     if it started from a later state.
     """
 
-    __slots__ = ("_blank", "_merging", "_postponed", "_reconciles", "began", "expired", "holds", "shared")
+    __slots__ = (
+        "_merging",
+        "_none",
+        "_parks",
+        "_postponed",
+        "_reconciles",
+        "began",
+        "expired",
+        "holds",
+        "shared",
+    )
 
-    def __init__(self, *, reconciles: bool, blank: bytes | None = None) -> None:
-        """`blank` is the state that an earlier version has left if the class has no `hand_over`, and took for a deletion."""
+    def __init__(self, none: bytes, *, parks: bool, reconciles: bool) -> None:
+        """`none` is the state None, encoded. The class `parks` if it has `hand_over`."""
         self.began: int | None = None
         self.expired: tuple[int, ...] = ()  # the ownerships whose states it has given up
         self.holds: tuple[int, ...] = ()
         self.shared: bytes | None = None
         self._reconciles = reconciles
-        self._blank = blank
+        self._parks = parks
+        self._none = none
         self._merging: tuple[ParkedStateOffer, ...] = ()
         self._postponed: tuple[tuple[int, float], ...] = ()  # since when offers have had to wait
 
@@ -82,7 +93,8 @@ class Custody:
         It replaces the checkpoint only if it was based on exactly that one, and has no half of a message. Also, a later state that is
         still missing may contain a part of this one, which would then count twice. A class without `reconcile` counts nothing twice.
         """
-        if offer.interrupted or offer.revision != missing.base or offer.state == self._blank:
+        blank = not self._parks and offer.state == self._none  # left by an earlier version, and no deletion
+        if offer.interrupted or offer.revision != missing.base or blank:
             return False
         shared = [fence for fence in offer.holds if fence in missing.before]
         later = any(one.fence > offer.fence for one in history.missing)
@@ -91,7 +103,7 @@ class Custody:
     def begin(self, found: Found | None, revision: int, history: History) -> None:
         """It begins with a state that was sent here, or else with the checkpoint of this revision."""
         self.began = revision if found is None else found.began if isinstance(found, StateTransfer) else None
-        if found is not None and any(one.fence == found.fence for one in history.missing):
+        if found is not None and history.find(found.fence) is not None:
             self._take(held_by(found), found.state)
 
     def awaits_state(self, history: History, *, used: bool) -> bool:
@@ -104,22 +116,26 @@ class Custody:
         self, offer: ParkedStateOffer, history: History, now: float, members: Container[str], *, used: bool
     ) -> Wait | Refuse | Restart | Merge:
         """A node offers a state. `members` are the nodes with a session."""
-        missing = next((one for one in history.missing if one.fence == offer.fence), None)
+        missing = history.find(offer.fence)
         if missing is None or offer.fence in self.expired or self._has(offer.fence, history):
             return Wait()  # its node will see in the store what has become of it
-        later = [one.node for one in history.missing if offer.fence in one.before and one.node != offer.node]
-        if (
-            later
-        ):  # they may have taken the state in without recording that. Then they offer one that contains it
+        if any(map(self.merging, offer.holds)):
+            return Wait()  # the base depends on whether that merge succeeds
+        # Later owners may have taken the state in without recording that. Then they offer one that contains it.
+        if later := [
+            one.node for one in history.missing if offer.fence in one.before and one.node != offer.node
+        ]:
             since = dict(self._postponed).get(offer.fence, now)
             self._postponed = tuple({**dict(self._postponed), offer.fence: since}.items())
             if now - since < (BACK_S if all(node in members for node in later) else AWAY_S):
                 return Wait()
-        base = offer.checkpoint if missing.base == offer.revision else offer.in_doubt
+        base = _last_checkpoint(offer, missing)
         earlier = [fence for fence in offer.holds if fence in missing.before]
         lacking = tuple([fence for fence in earlier if not self._has(fence, history)])
         if len(lacking) < len(earlier):
-            if offer.shared == NOT_KNOWN or lacking:  # `shared` contains these too
+            # The owner must have all that `shared` contains. A forgotten state may never have been taken in.
+            certain = all(fence in self.holds or history.knows(fence) for fence in earlier)
+            if offer.shared == NOT_KNOWN or lacking or not certain:
                 return Refuse(lacking)
             base = offer.shared
         unused = not used and self.began == missing.base
@@ -135,11 +151,17 @@ class Custody:
     def merged(self, offer: ParkedStateOffer, history: History, revision: int | None) -> None:
         """The state is merged, while the checkpoint has this revision (None: that is in doubt).
 
-        A later owner that also has it can tell what both have in common only if both states began with the same checkpoint.
+        A later owner that also has it can tell what both have in common only if both states began with the same checkpoint. That is
+        the whole state, unless an earlier one was its base: one of the two owners may lack that part.
         """
-        same = any((one.fence, one.base) == (offer.fence, revision) for one in history.missing)
-        self._take(held_by(offer), offer.state if same and self.shared is None else NOT_KNOWN)
         self.not_merged(offer)
+        missing, shared = history.find(offer.fence), NOT_KNOWN
+        if missing is not None and missing.base == revision and self.shared is None:
+            if not any(self._has(fence, history) for fence in offer.holds if fence in missing.before):
+                shared = offer.state
+            elif offer.state == offer.shared:  # it has added nothing
+                shared = _last_checkpoint(offer, missing) or self._none
+        self._take(held_by(offer), shared)
 
     def not_merged(self, offer: ParkedStateOffer) -> None:
         """The state may be offered again."""
@@ -175,7 +197,12 @@ class Custody:
 
     def _has(self, fence: int, history: History) -> bool:
         """Whether it has the state that this ownership left, or will have it in a moment."""
-        return fence in self.holds or self.merging(fence) is not None or not history.lacks(fence)
+        received = not history.lacks(fence) and fence not in self.expired
+        return received or fence in self.holds or self.merging(fence) is not None
+
+
+def _last_checkpoint(offer: ParkedStateOffer, missing: Missing) -> bytes | None:
+    return offer.checkpoint if missing.base == offer.revision else offer.in_doubt
 
 
 def held_by(found: Found) -> tuple[int, ...]:
@@ -227,9 +254,8 @@ def fates(states: Sequence[ParkedState], history: History, in_hand: Callable[[in
 
 def is_obsolete(parked: ParkedState, history: History) -> bool:
     """Whether this is an interim state, and its ownership has ended with a later checkpoint."""
-    return parked.interim and any(
-        one.fence == parked.fence and one.base != parked.revision for one in history.missing
-    )
+    missing = history.find(parked.fence)
+    return parked.interim and missing is not None and missing.base != parked.revision
 
 
 def is_last(parked: ParkedState, history: History, in_hand: Callable[[int], bool]) -> bool:

@@ -48,8 +48,7 @@ class Tenure:
         self._keeper = keeper
         self._parks = kind._quorate_hands_over
         self._inquiry: Inquiry | None = None
-        blank = None if self._parks else lease.site.no_state
-        self.custody = Custody(reconciles=kind._quorate_reconciles, blank=blank)
+        self.custody = Custody(lease.site.no_state, parks=self._parks, reconciles=kind._quorate_reconciles)
         self.record = GuardedRecord(CHECKPOINTS + lease.name, keeper.histories.checkpoint(lease.name))
         self.shard = Shard(lease, kind, policy_of(lease.name), self, partial(on_end, self))
 

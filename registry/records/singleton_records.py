@@ -148,11 +148,12 @@ class History:
         """The history after an owner has given up the states of these ownerships. Their nodes will set them aside."""
         return replace(self.without(fences), forgotten=max(self.forgotten, *fences))
 
+    def find(self, fence: int) -> Missing | None:
+        return next((one for one in self.missing if one.fence == fence), None)
+
     def lacks(self, fence: int) -> bool:
         """Whether no later owner has received the state that this ownership left."""
-        return (self.node is not None and fence == self.fence) or any(
-            one.fence == fence for one in self.missing
-        )
+        return (self.node is not None and fence == self.fence) or self.find(fence) is not None
 
     def knows(self, fence: int) -> bool:
         """Whether `lacks` can tell. It cannot if this state or a later one was forgotten."""
