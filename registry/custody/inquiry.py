@@ -93,11 +93,7 @@ class Inquiry:
                     await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
             if answer.done():
                 return answer.result()
-        log_about(site.node, term := decode_name(lease.name), lease.fence).warning(
-            "the singleton %r starts without the state that it may have left on %s (fence %d), because that node "
-            "does not respond",
-            term,
-            node,
-            missing.fence,
-        )
+        text = "the singleton %r starts without the state that it may have left on %s (fence %d), because that node does not respond"
+        term = decode_name(lease.name)
+        log_about(site.node, term, lease.fence).warning(text, term, node, missing.fence)
         raise TimeoutError

@@ -66,15 +66,18 @@ class Keeper:
         # By name: when it was offered, and the revision of its history at that time.
         self._under_way: dict[bytes, tuple[float, int]] = {}
         self._looking = False
-        self._asked: dict[
-            bytes, ParkedStateRequest
-        ] = {}  # requests that wait until an ownership here has ended
+        self._asked: dict[bytes, ParkedStateRequest] = {}  # they wait until an ownership here has ended
         # By (name, fence): the number of refusals, and the earliest time for the next offer.
         self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
         self._fetches: dict[bytes, int] = {}  # see `_fetch`
         # By name: the last large state, to whom it went, when, and how long until it may be sent again.
         self._sent: dict[bytes, tuple[int, Pid, float, float]] = {}
         self._write_again_at = 0.0
+
+    def _log(self, level: int, text: str, name: bytes, *args: object, fence: int | None = None) -> None:
+        """`text` has the singleton's name as its first argument."""
+        term = decode_name(name)
+        log_about(self.site.node, term, fence).log(level, text, term, *args)
 
     # For the ownerships of this node
 
@@ -158,10 +161,8 @@ class Keeper:
         if count >= REFUSALS_LIMIT:
             self.site.task(self._set_aside(parked, f"it was refused {count} times, the last time: {error}"))
         else:
-            self._refusals[name, fence] = (
-                count,
-                self.site.now() + backoff_s(count, FIRST_DELAY_S, MAX_DELAY_S),
-            )
+            delay_s = backoff_s(count, FIRST_DELAY_S, MAX_DELAY_S)
+            self._refusals[name, fence] = count, self.site.now() + delay_s
 
     # Offers
 
@@ -205,10 +206,7 @@ class Keeper:
         try:
             return self.histories.stored(name)
         except DecodeError as error:
-            term = decode_name(name)
-            log_about(self.site.node, term).error(
-                "cannot decode the history of the singleton %r: %s", term, error
-            )
+            self._log(logging.ERROR, "cannot decode the history of the singleton %r: %s", name, error)
             return None
 
     def _look_after(self, name: bytes, now: float) -> bool:
@@ -273,23 +271,19 @@ class Keeper:
         """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
         site, size = self.site, len(parked.data)
         if to != site.pid and size > STATE_BYTES:
-            log_about(site.node, decode_name(parked.name), parked.fence).error(
+            text = (
                 "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
-                "It is kept here until the singleton runs on this node again.",
-                decode_name(parked.name),
-                parked.fence,
-                size,
-                STATE_BYTES,
+                "It is kept here until the singleton runs on this node again."
             )
+            self._log(logging.ERROR, text, parked.name, parked.fence, size, STATE_BYTES, fence=parked.fence)
             return False
         if not site.transport.reachable(to) or (size > CHECKPOINT_BYTES and site.transport.is_full(to)):
             return True
         self.send_state(to, parked.name, offer_of(site.pid, parked))
         if to != site.pid and parked.large():
             fence, last_to, _, again_s = self._sent.get(parked.name, (0, None, 0.0, 0.0))
-            again_s = (
-                backoff_s(1, again_s, MAX_AGAIN_S) if (fence, last_to) == (parked.fence, to) else AGAIN_S
-            )
+            repeated = (fence, last_to) == (parked.fence, to)
+            again_s = backoff_s(1, again_s, MAX_AGAIN_S) if repeated else AGAIN_S
             self._sent[parked.name] = parked.fence, to, site.now(), again_s
         return True
 
@@ -305,15 +299,8 @@ class Keeper:
             return
         text = "the state that the singleton %r left on %s (fence %d) is not offered to its owner any more: %s. %s"
         lost = f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}"
-        log.error(
-            text,
-            term,
-            parked.node,
-            parked.fence,
-            why,
-            f"It is kept in {where}" if where else lost,
-            extra=fields,
-        )
+        fate = f"It is kept in {where}" if where else lost
+        log.error(text, term, parked.node, parked.fence, why, fate, extra=fields)
 
     # Before a node without a disk stops
 
@@ -345,10 +332,7 @@ class Keeper:
                     if (await self.site.store.txn(guards, then, urgent=True)).succeeded:
                         self.parking.remove(name, parked.fence)
         except (StoreError, DecodeError) as error:
-            term = decode_name(name)
-            log_about(self.site.node, term).info(
-                "cannot save the state of the singleton %r yet: %s", term, error
-            )
+            self._log(logging.INFO, "cannot save the state of the singleton %r yet: %s", name, error)
 
     async def close(self) -> None:
         """Log what is parked only in the memory of this node, which stops."""

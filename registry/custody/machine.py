@@ -83,7 +83,7 @@ class Custody:
         self._parks = parks
         self._none = none
         self._merging: tuple[ParkedStateOffer, ...] = ()
-        self._postponed: tuple[tuple[int, float], ...] = ()  # since when offers have had to wait
+        self._postponed: dict[int, float] = {}  # by fence: since when its offer has had to wait
 
     # The start
 
@@ -117,16 +117,15 @@ class Custody:
     ) -> Wait | Refuse | Restart | Merge:
         """A node offers a state. `members` are the nodes with a session."""
         missing = history.find(offer.fence)
-        if missing is None or offer.fence in self.expired or self._has(offer.fence, history):
+        if missing is None or offer.fence in self.expired or offer.fence in self.holds:
             return Wait()  # its node will see in the store what has become of it
-        if any(map(self.merging, offer.holds)):
-            return Wait()  # the base depends on whether that merge succeeds
+        if any(map(self.merging, held_by(offer))):
+            return Wait()  # what is left to merge depends on whether that succeeds
         # Later owners may have taken the state in without recording that. Then they offer one that contains it.
         if later := [
             one.node for one in history.missing if offer.fence in one.before and one.node != offer.node
         ]:
-            since = dict(self._postponed).get(offer.fence, now)
-            self._postponed = tuple({**dict(self._postponed), offer.fence: since}.items())
+            since = self._postponed.setdefault(offer.fence, now)
             if now - since < (BACK_S if all(node in members for node in later) else AWAY_S):
                 return Wait()
         base = _last_checkpoint(offer, missing)
@@ -170,7 +169,7 @@ class Custody:
     def expire(self, history: History, is_gone: Callable[[str], bool]) -> list[Missing]:
         """Give up the missing states whose nodes are gone for good, and return them."""
         new = [one for one in history.missing if is_gone(one.node) and one.fence not in self.expired]
-        new = [one for one in new if not self._has(one.fence, history)]
+        new = [one for one in new if one.fence not in self.holds and self.merging(one.fence) is None]
         self.expired += tuple([one.fence for one in new])
         return new
 
@@ -196,9 +195,8 @@ class Custody:
             self.holds, self.shared = self.holds + new, shared
 
     def _has(self, fence: int, history: History) -> bool:
-        """Whether it has the state that this ownership left, or will have it in a moment."""
-        received = not history.lacks(fence) and fence not in self.expired
-        return received or fence in self.holds or self.merging(fence) is not None
+        """Whether the state that this ownership left was taken in, here or by an earlier owner."""
+        return fence in self.holds or not (history.lacks(fence) or fence in self.expired)
 
 
 def _last_checkpoint(offer: ParkedStateOffer, missing: Missing) -> bytes | None:
@@ -267,9 +265,5 @@ def is_last(parked: ParkedState, history: History, in_hand: Callable[[int], bool
 def may_become_checkpoint(parked: ParkedState, ended: History, saved_by: int, revision: int) -> bool:
     """Whether a state may replace the checkpoint of this revision, which the ownership `saved_by` wrote, while there is no owner."""
     latest = max([saved_by, *[one.fence for one in ended.missing]])
-    return (
-        latest == parked.fence
-        and ended.lacks(latest)
-        and not parked.interrupted
-        and parked.revision == revision
-    )
+    current = parked.revision == revision and not parked.interrupted
+    return current and latest == parked.fence and ended.lacks(latest)

@@ -7,7 +7,7 @@ the same transaction. All these writes hold the lock of the checkpoint's record.
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -55,6 +55,10 @@ class Tenure:
     def history(self) -> History:
         return self._keeper.histories.of(self.lease.name)
 
+    def still_missing(self) -> History:
+        """The history without the states that this owner has."""
+        return self.history().without(self.custody.holds)
+
     def _report(self, text: str, level: int = logging.WARNING) -> None:
         self.lease.site.report(text, self.lease.name, self.lease.fence, level)
 
@@ -67,9 +71,8 @@ class Tenure:
         if found is not None and all(one.fence != found.fence for one in newer):
             found = None
         wanted = [one for one in newer if self._parks and (found is None or one.fence > found.fence)]
-        if wanted := [
-            one for one in wanted if not histories.left_nothing(one) and not histories.is_gone(one.node)
-        ]:
+        wanted = [one for one in wanted if not (histories.left_nothing(one) or histories.is_gone(one.node))]
+        if wanted:
             self._inquiry = Inquiry(self._keeper, self.lease)
             offer = await self._inquiry.newest(
                 wanted, lambda offer, one: self.custody.may_begin_with(offer, one, self.history())
@@ -88,11 +91,8 @@ class Tenure:
     async def begin(self, found: Found | None, decoded: tuple[object, ...] = ()) -> None:
         """Start the shard with a state, or else with the checkpoint. Raises `DecodeError`."""
         site, checkpoint = self.lease.site, self.record.last
-        state = (
-            decoded[0]
-            if decoded
-            else site.decode_state(self._data(checkpoint) if found is None else found.state)
-        )
+        data = self._data(checkpoint) if found is None else found.state
+        state = decoded[0] if decoded else site.decode_state(data)
         self.custody.begin(found, self.record.revision, self.history())
         await self.shard.start(state)
         if found is None or not self.custody.holds or not self.shard.begun:
@@ -129,20 +129,16 @@ class Tenure:
         self.shard.mark_used()
         if (offer := self.custody.merging(merged)) is not None:
             self._merged(offer)
-        holds, fence = (
-            self.custody.holds,
-            self.lease.fence,
-        )  # what is merged while this waits is not in `data`
+        # What is merged while this waits is not in `data`.
+        holds, fence = self.custody.holds, self.lease.fence
         await self.record.write(self.lease, partial(self._write, data, holds))
         self.custody.recorded(holds)
         self.drop_interim(fence)
 
     def _write(self, data: bytes, holds: tuple[int, ...]) -> Write:
         put = self._keeper.histories.put_checkpoint(self.lease.name, self.lease.fence, data)
-        return Write(
-            put.value,
-            [self._put_history(self.history().without(holds))] if self.custody.writing(holds) else (),
-        )
+        also = [self._put_history(self.history().without(holds))] if self.custody.writing(holds) else ()
+        return Write(put.value, also)
 
     def _put_history(self, history: History) -> Put:
         return self._keeper.histories.put(
@@ -171,15 +167,15 @@ class Tenure:
             holds = self.custody.holds
 
             def first() -> Write | None:
-                later = began_with is None or histories.saved_by(self.record.last) >= lease.fence
-                return None if later or began_with is None else self._write(began_with, holds)
+                if began_with is None or histories.saved_by(self.record.last) >= lease.fence:
+                    return None
+                return self._write(began_with, holds)
 
             if not await self.record.write(lease, first):
                 async with self.record.lock():
                     await self.record.settle(lease)
-                    await lease.txn(
-                        [], [self._put_history(self.history().without(holds := self.custody.holds))]
-                    )
+                    holds = self.custody.holds
+                    await lease.txn([], [self._put_history(self.still_missing())])
             self.custody.recorded(holds)
 
         if await lease.persist(record):
@@ -328,14 +324,12 @@ class Tenure:
             self.lease.site.task(self.record_held())
 
 
+@dataclass(slots=True, eq=False)
 class Reconciled:
     """Receives the result of a merge."""
 
-    __slots__ = ("_offer", "_tenure")
-
-    def __init__(self, tenure: Tenure, offer: ParkedStateOffer) -> None:
-        self._tenure = tenure
-        self._offer = offer
+    _tenure: Tenure
+    _offer: ParkedStateOffer
 
     def reply(self, value: object) -> None:
         self._tenure.lease.site.transport.submit(self._tenure.reconciled, self._offer, None)

@@ -40,11 +40,8 @@ class Transactions:
     async def acquire(self, name: bytes, session: int, assigned_revision: int) -> Answer:
         """Become the owner, if there is none and the assignment has not changed."""
         histories, me = self._histories, self._site.pid
-        guards = [
-            absent(OWNERS + name),
-            unchanged(ASSIGNMENTS + name, assigned_revision),
-            *histories.as_known(name),
-        ]
+        assigned = unchanged(ASSIGNMENTS + name, assigned_revision)
+        guards = [absent(OWNERS + name), assigned, *histories.as_known(name)]
         ended = histories.of(name).ended(revision_of(histories.checkpoint(name)))
         then = [self._put_owner(name, me, session), histories.put(name, ended, 0, me.node)]
         result = await self._site.groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
@@ -58,7 +55,7 @@ class Transactions:
         name, fence, histories = tenure.lease.name, tenure.lease.fence, self._histories
         guards, then = [session_alive(session)], []
         async with tenure.record.lock():
-            history = tenure.history().without(tenure.custody.holds)
+            history = tenure.still_missing()
             if tenure.awaits_state():
                 pass  # its own state must not replace the missing one
             elif len(data) <= CHECKPOINT_BYTES:
@@ -79,7 +76,7 @@ class Transactions:
             await tenure.settle()
             # This node may lose its session before it hears of the new fence. Then it parks the state under the old one.
             left = Missing(fence, me.node, tenure.record.revision)
-            history = tenure.history().without((*tenure.custody.holds, fence)).lacking(left)
+            history = tenure.still_missing().without([fence]).lacking(left)
             then = [self._put_owner(name, me, session, fence), self._histories.put(name, history, 0, me.node)]
             return await self._as_owner(name, fence, [], then)
 
@@ -90,8 +87,7 @@ class Transactions:
         """
         name, fence, histories = tenure.lease.name, tenure.lease.fence, self._histories
         async with tenure.record.lock():
-            history = tenure.history().without(tenure.custody.holds)
-            then: list[Op] = [histories.put(name, history, fence, None), Delete(OWNERS + name)]
+            then: list[Op] = [histories.put(name, tenure.still_missing(), fence, None), Delete(OWNERS + name)]
             if not tenure.awaits_state():
                 then.append(histories.put_checkpoint(name, fence, data))
             else_ = [Get(OWNERS + name), Get(HISTORIES + name)]
@@ -99,11 +95,8 @@ class Transactions:
         if result.succeeded:
             return True, None, result.revision
         history = decode_history(self._site.codec, result.results[1])
-        return (
-            history.knows(fence) and not history.lacks(fence),
-            self._read(result.results[0]),
-            result.revision,
-        )
+        taken = history.knows(fence) and not history.lacks(fence)
+        return taken, self._read(result.results[0]), result.revision
 
     async def release(self, name: bytes, fence: int, session: int, failure: StartFailure | None) -> Answer:
         """End an ownership whose shard is gone. If an earlier write of it arrives meanwhile, nothing happens.

@@ -324,10 +324,15 @@ class World:
     def pass_on(self, name: str) -> None:
         """While there is no owner, a node tries to make its latest state the checkpoint."""
         node, ended = self.nodes[name], self.history.ended(self.saved.revision)
-        if self.owner is None and node.parked and not is_large((last := node.parked[max(node.parked)]).data):
-            if machine.may_become_checkpoint(last, ended, self.saved.by, self.saved.revision):
-                self._txn(ended.without((last.fence, *last.holds)), last.data, last.fence)
-                node.remove(last.fence)
+        if (
+            self.owner is not None
+            or not node.parked
+            or is_large((last := node.parked[max(node.parked)]).data)
+        ):
+            return
+        if machine.may_become_checkpoint(last, ended, self.saved.by, self.saved.revision):
+            self._txn(ended.without((last.fence, *last.holds)), last.data, last.fence)
+            node.remove(last.fence)
 
     # The end
 
