@@ -14,7 +14,7 @@ dies, that is what it has left. Its node offers it only if the list shows that n
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from quorate.registry.records.parking import ParkedState
@@ -53,6 +53,7 @@ class Merge:
     base: bytes | None
 
 
+@dataclass(slots=True, eq=False)
 class Custody:
     """Which earlier states one ownership has.
 
@@ -61,29 +62,16 @@ class Custody:
     if it started from a later state.
     """
 
-    __slots__ = (
-        "_merging",
-        "_none",
-        "_parks",
-        "_postponed",
-        "_reconciles",
-        "began",
-        "expired",
-        "holds",
-        "shared",
-    )
-
-    def __init__(self, none: bytes, *, parks: bool, reconciles: bool) -> None:
-        """`none` is the state None, encoded. The class `parks` if it has `hand_over`."""
-        self.began: int | None = None
-        self.expired: tuple[int, ...] = ()  # the ownerships whose states it has given up
-        self.holds: tuple[int, ...] = ()
-        self.shared: bytes | None = None
-        self._reconciles = reconciles
-        self._parks = parks
-        self._none = none
-        self._merging: tuple[ParkedStateOffer, ...] = ()
-        self._postponed: dict[int, float] = {}  # by fence: since when its offer has had to wait
+    none: bytes  # the state None, encoded
+    parks: bool  # the class has `hand_over`
+    reconciles: bool
+    alone: bool  # otherwise the shard is a partition, in whose state each object has its own base
+    began: int | None = None
+    expired: tuple[int, ...] = ()  # the ownerships whose states it has given up
+    holds: tuple[int, ...] = ()
+    shared: bytes | None = None
+    _merging: tuple[ParkedStateOffer, ...] = ()
+    _postponed: dict[int, float] = field(default_factory=dict)  # by fence: since when its offer has waited
 
     # The start
 
@@ -93,12 +81,12 @@ class Custody:
         It replaces the checkpoint only if it was based on exactly that one, and has no half of a message. Also, a later state that is
         still missing may contain a part of this one, which would then count twice. A class without `reconcile` counts nothing twice.
         """
-        blank = not self._parks and offer.state == self._none  # left by an earlier version, and no deletion
+        blank = not self.parks and offer.state == self.none  # left by an earlier version, and no deletion
         if offer.interrupted or offer.revision != missing.base or blank:
             return False
         shared = [fence for fence in offer.holds if fence in missing.before]
         later = any(one.fence > offer.fence for one in history.missing)
-        return not (self._reconciles and later and not all(map(history.lacks, shared)))
+        return not (self.reconciles and later and not all(map(history.lacks, shared)))
 
     def begin(self, found: Found | None, revision: int, history: History) -> None:
         """It begins with a state that was sent here, or else with the checkpoint of this revision."""
@@ -134,14 +122,14 @@ class Custody:
         if len(lacking) < len(earlier):
             # The owner must have all that `shared` contains. A forgotten state may never have been taken in.
             certain = all(fence in self.holds or history.knows(fence) for fence in earlier)
-            if offer.shared == NOT_KNOWN or lacking or not certain:
-                return Refuse(lacking)
-            base = offer.shared
+            base = offer.shared if certain and not lacking else NOT_KNOWN
         unused = not used and self.began == missing.base
         if base != offer.state and unused and self.may_begin_with(offer, missing, history):
             return Restart()
+        if base == NOT_KNOWN and self.alone:
+            return Refuse(lacking)
         self._merging += (offer,)
-        return Merge(base)
+        return Merge(base or None)
 
     def merging(self, fence: int | None) -> ParkedStateOffer | None:
         """The offer that is being merged, if it has the state of this ownership."""
@@ -159,7 +147,7 @@ class Custody:
             if not any(self._has(fence, history) for fence in offer.holds if fence in missing.before):
                 shared = offer.state
             elif offer.state == offer.shared:  # it has added nothing
-                shared = _last_checkpoint(offer, missing) or self._none
+                shared = _last_checkpoint(offer, missing) or self.none
         self._take(held_by(offer), shared)
 
     def not_merged(self, offer: ParkedStateOffer) -> None:

@@ -48,9 +48,10 @@ class Tenure:
         self._keeper = keeper
         self._parks = kind._quorate_hands_over
         self._inquiry: Inquiry | None = None
-        self.custody = Custody(lease.site.no_state, parks=self._parks, reconciles=kind._quorate_reconciles)
+        policy = policy_of(lease.name)
+        self.custody = Custody(lease.site.no_state, self._parks, kind._quorate_reconciles, policy.alone)
         self.record = GuardedRecord(CHECKPOINTS + lease.name, keeper.histories.checkpoint(lease.name))
-        self.shard = Shard(lease, kind, policy_of(lease.name), self, partial(on_end, self))
+        self.shard = Shard(lease, kind, policy, self, partial(on_end, self))
 
     def history(self) -> History:
         return self._keeper.histories.of(self.lease.name)

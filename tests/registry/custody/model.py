@@ -132,7 +132,7 @@ class World:
         for node in self.nodes.values():
             node.found = node.found if node.name == name else None
         self.nodes[name].history = self.history
-        custody = Custody(NONE, parks=True, reconciles=self.reconciles)
+        custody = Custody(NONE, parks=True, reconciles=self.reconciles, alone=True)
         self.owner = Owner(self.nodes[name], self.revision, custody, self.saved)
         return self.owner
 

@@ -8,7 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.registry.custody.model import NODES, World
+from quorate.registry.custody.machine import NOT_KNOWN, Custody, Merge
+from quorate.registry.records.singleton_records import History, Missing
+from quorate.registry.routing.messages import ParkedStateOffer
+from tests.registry.custody.model import HOST, NODES, NONE, World
 
 LEFT_ON_A = "acquire a, use, cut_off"
 ALSO_ON_B = (
@@ -34,6 +37,8 @@ STORIES = {
     "the_common_state_is_large_and_on_a_third_node": (
         "acquire b, use large, cut_off, acquire a b, cut_off, acquire b, sync, flush, look a, cut_off, acquire a, look a"
     ),
+    "two_merges_overlap": f"{ALSO_ON_B}, acquire c, use, look a, wait, look a, look b, merge, merge",
+    "an_unused_owner_needs_no_base": f"{ALSO_ON_B}, acquire c, expire a, move a, look b",
     "the_common_state_has_expired": f"{ALSO_ON_B}, acquire c, use, expire a, flush, look b, merge",
 }
 # In each, the base of a state is unknown.
@@ -95,6 +100,14 @@ def test_each_change_counts_once(story: str) -> None:
 def test_a_state_without_a_known_base_is_set_aside(story: str) -> None:
     assert lacking_after(world := World(), OVERLAPS[story]) <= world.aside
     assert world.aside
+
+
+@pytest.mark.parametrize(("shared", "forgotten"), [(NOT_KNOWN, 0), (b"common", 1)])
+def test_a_partition_needs_no_base(shared: bytes, forgotten: int) -> None:
+    history = History(3, "c", (Missing(2, "b", 0, before=(1,)),), forgotten)
+    offer = ParkedStateOffer(HOST, "b", 2, b"state", 0, None, None, (1,), shared)
+    custody = Custody(NONE, parks=True, reconciles=True, alone=False)
+    assert custody.offered(offer, history, 0.0, NODES, used=True) == Merge(None)
 
 
 @settings(max_examples=600)
