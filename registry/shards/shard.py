@@ -578,9 +578,7 @@ class Shard:
         """The way to the state store."""
         if self._stored is None:
             lease = self.lease
-            self._stored = Owned(
-                self.site.stores, lease.name, lambda: lease.fence, lambda: not self.over and lease.valid()
-            )
+            self._stored = Owned(self.site.stores, lease, lambda: not self.over and lease.valid())
         return self._stored
 
     def reminders(self) -> Reminders:

@@ -15,16 +15,16 @@ The coordination store gets the fence of a recent write, so that the next owner 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
-from quorate.consensus import Get, Put, Store, StoreError, present, unchanged
+from quorate.consensus import Compare, Get, Op, Put, Store, StoreError, TxnResult, present, unchanged
 from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
-from quorate.registry.records.keys import IN_USE, OWNERS, STORED, decode_name
+from quorate.registry.records.keys import IN_USE, STORED, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .checked import Adapted, CheckedStore
@@ -75,7 +75,6 @@ class Stores:
         states: StateStore | None,
     ) -> None:
         self.store = store
-        self.groups = groups
         self.clock = clock
         self.task = task
         self.reminders = CoordinationStates(store, groups)
@@ -124,24 +123,30 @@ class Pending(Generic[T]):
         return outcome
 
 
+class Ownership(Protocol):
+    """What `Owned` needs of the `Lease` of a shard."""
+
+    name: bytes
+    fence: int
+
+    async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op]) -> TxnResult: ...
+
+
 class Owned:
     """The stored states and reminders of one ownership.
 
-    `fence()` is that of the ownership, and `lasts()` says whether it may still act.
-    Results raise `ClaimLost` once it may not; a write may have happened then.
+    `lasts()` says whether it may still act. Results raise `ClaimLost` once it may not; a write may have happened then.
     """
 
-    def __init__(
-        self, stores: Stores, name: bytes, fence: Callable[[], int], lasts: Callable[[], bool]
-    ) -> None:
-        self.name = name
+    def __init__(self, stores: Stores, lease: Ownership, lasts: Callable[[], bool]) -> None:
+        self.name = lease.name
         self.lasts = lasts
         self._stores = stores
-        self._ownership = fence
+        self._lease = lease
         self._turn = asyncio.Lock()
         self._writes = 0
-        self._record = stores.store.peek(STORED + name).value
-        self._in_use = stores.store.peek(IN_USE + name).value
+        self._record = stores.store.peek(STORED + self.name).value
+        self._in_use = stores.store.peek(IN_USE + self.name).value
         self._claims = 0
         self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
         self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
@@ -262,7 +267,7 @@ class Owned:
             self._went_back(last, marked)
         era = stored.era
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
-            era = max(era, last.era + (last > (last.era, self._ownership(), self._writes)))
+            era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
         if era > stored.era:
             # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its
             # era must not be ahead of that store.
@@ -304,13 +309,12 @@ class Owned:
 
     async def _keep_marking(self) -> None:
         """Record the last change in the coordination store: immediately, and then at most once in `MARK_S`."""
-        stores, key, marked = self._stores, IN_USE + self.name, None
+        key, marked = IN_USE + self.name, None
         while self._recent and (fence := self._recent[-1][0]) != marked and self.lasts():
-            guard = [present(key), unchanged(OWNERS + self.name, self._ownership())]
-            with suppress(StoreError):
-                await stores.groups.txn(stores.store.session.id, guard, [Put(key, fence.text().encode())])
+            with suppress(ClaimLost, StoreError):
+                await self._lease.txn([present(key)], [Put(key, fence.text().encode())], [])
                 marked = fence
-            await sleep(stores.clock, MARK_S)
+            await sleep(self._stores.clock, MARK_S)
         self._marking = False
 
     # Reminders
@@ -355,36 +359,29 @@ class Owned:
                     self._error = None
                     return result
                 await sleep(clock, backoff.next_s())
-        return ClaimLost(decode_name(self.name), self._ownership()).with_outcome(outcome)
+        return ClaimLost(decode_name(self.name), self._lease.fence).with_outcome(outcome)
 
     def _fence(self, era: int) -> Fence:
         self._writes += 1
-        return Fence(era, self._ownership(), self._writes)
+        return Fence(era, self._lease.fence, self._writes)
 
     async def _delete_removed(self) -> None:
         """If an earlier singleton of this name was removed, and what it has stored is still there, delete that."""
         if self._record is not None and self._in_use is None:
             stored = Stored.decode(self._record)
-            await self._stores.delete(self.name, stored, self._ownership())
+            await self._stores.delete(self.name, stored, self._lease.fence)
             await self._write_record(Stored(stored.era))
 
     async def _write_record(self, stored: Stored) -> None:
         """Raises `ClaimLost`, and `StoreError`."""
-        stores, fence = self._stores, self._ownership()
-        keys = STORED + self.name, IN_USE + self.name, OWNERS + self.name
+        key, in_use = STORED + self.name, IN_USE + self.name
+        puts = [Put(key, stored.encode()), Put(in_use, b"")]
         while True:
             revision = 0 if self._record is None else self._record.mod_revision
-            result = await stores.groups.txn(
-                stores.store.session.id,
-                [unchanged(keys[0], revision), unchanged(keys[2], fence)],
-                [Put(keys[0], stored.encode()), Put(keys[1], b"")],
-                map(Get, keys),
-            )
-            self._record, self._in_use, *own = result.results
+            result = await self._lease.txn([unchanged(key, revision)], puts, [Get(key), Get(in_use)])
+            self._record, self._in_use = result.results[:2]
             if result.succeeded:
                 return
-            if own[0] is None or own[0].mod_revision != fence:
-                raise ClaimLost(decode_name(self.name), fence)
 
 
 def _text(error: Exception) -> str:
