@@ -142,6 +142,11 @@ class Scheduler:
         if not self._armed:
             self.arm()
 
+    def renew_soon(self) -> None:
+        """Renew the budget for inline calls in the next turn of the loop."""
+        if not self._armed:
+            self.arm()
+
     def arm(self) -> None:
         """Schedule a turn of the queue on the loop."""
         self.loop.call_soon(self._turn, context=self._context)

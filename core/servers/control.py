@@ -70,6 +70,7 @@ class Controlled(Runnable, Protocol):
     urgent: deque[Any] | None
     control: "ProcessControl | None"
     context: Context
+    optional: Any
     server: Any
     scheduled: bool
 
@@ -113,6 +114,7 @@ class ProcessControl:
         "observer",
         "on_exit",
         "queued",
+        "stand_in",
         "terminated",
         "used",
     )
@@ -127,6 +129,7 @@ class ProcessControl:
 
         The messages that were not begun stay in the mailbox. The owner takes its own, and then calls `cell.drop_mailbox`.
         """
+        self.stand_in: Callable[[], Any] | None = None  # see `call_inline`
         self.terminated = False  # see `terminate`
         self.used = False  # the process has started to handle a message
         self.cell = cell
@@ -191,8 +194,9 @@ class ProcessControl:
 
     def release(self) -> None:
         """Continue with the mailbox."""
-        self._held = False
-        self._wake()
+        self._held, cell = False, self.cell
+        if cell.mailbox is not None or cell.urgent is not None or cell.optional is not None:
+            self._wake()  # an idle process stays so, and can take an inline call
 
     @property
     def suspended(self) -> bool:
@@ -267,6 +271,16 @@ class ProcessControl:
         self._held = True
         for message in self.take_mailbox():
             self.cell.kernel.forward(to, message)
+
+    def call_inline(
+        self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any], stand_in: Callable[[], Any]
+    ) -> Any:
+        """As `Cell.call_inline`. If the call needs a future, `stand_in()` takes its place, and so sees the reply when it is given."""
+        outer, self.stand_in = self.stand_in, stand_in
+        try:
+            return self.cell.call_inline(name, args, kwargs)
+        finally:
+            self.stand_in = outer
 
     # -- system tasks --------------------------------------------------------------------------------------
 

@@ -229,7 +229,8 @@ class InlineServerCell(ServerCell):
         """The current inline call as a `Request` with a `PendingCall`."""
         request = self._current
         if type(request) is not Request:
-            pending = PendingCall(self.kernel.loop.create_future(), name, self.pid)
+            stand_in = None if self.control is None else self.control.stand_in
+            pending = PendingCall((stand_in or self.kernel.loop.create_future)(), name, self.pid)
             self._current = request = Request(name, args, kwargs or {}, pending)
         elif name:
             request.method, request.args, request.kwargs = name, args, kwargs or {}

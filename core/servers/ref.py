@@ -98,9 +98,7 @@ class Ref(Generic[S_co]):
 
     def within(self, timeout_s: float | None) -> "Ref[S_co]":
         """The same ref with another timeout for its calls, in seconds. None: no timeout."""
-        if timeout_s is not None and not timeout_s > 0:
-            raise ValueError(f"a timeout must be over 0 seconds, not {timeout_s:g}")
-        return Ref(self._kernel, self.pid, timeout_s)
+        return Ref(self._kernel, self.pid, checked_timeout(timeout_s))
 
     def send(self, message: object) -> None:
         """Send a plain message, which `handle_info` receives."""
@@ -128,3 +126,9 @@ def _not_a_method(method: object) -> TypeError:
     return TypeError(
         f"the first argument must be a method, as in ref.call(Counter.incr), not {method!r:.100}"
     )
+
+
+def checked_timeout(timeout_s: float | None) -> float | None:
+    if timeout_s is not None and not timeout_s > 0:
+        raise ValueError(f"a timeout must be over 0 seconds, not {timeout_s:g}")
+    return timeout_s

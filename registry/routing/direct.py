@@ -4,18 +4,17 @@ It overtakes nothing. Each earlier message of its route has reached the host, `F
 a process with a waiting message takes no inline call. A move that begins meanwhile waits for it, as for any message in progress.
 
 On the caller's own node, the call needs no sequence number, because it begins immediately or takes the usual way. Results and errors
-pass through the codec at the moment of the reply, so a caller sees no difference to a call from another node.
+pass through the codec at the moment of the reply, as for a call from another node. Arguments are passed as they are.
 
 To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
 in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them, and so does a node of an earlier
 release. So moves, lost links and lost leases need nothing of their own here.
 """
 
-import asyncio
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
 from quorate.core import (
     CalleeExited,
@@ -43,39 +42,41 @@ FindLocal = Callable[[bytes, int, bytes], ProcessControl | None]
 
 
 class Encoding:
-    """Stands in for the future of an inline call to the object `name` that is not over. Passes its reply to `give(kind, body)`."""
+    """Stands in for the future of an inline call, and encodes its reply."""
 
-    __slots__ = ("_codec", "_give", "_name")
+    __slots__ = ("_codec", "_give", "_name", "_reply")
 
-    def __init__(
-        self, codec: Codec, name: bytes, inline: PendingCall, give: Callable[[int, bytes], object]
-    ) -> None:
+    def __init__(self, codec: Codec) -> None:
         self._codec = codec
-        self._name = name
-        self._give: Callable[[int, bytes], object] | None = give
-        future, inline.future = inline.future, cast("asyncio.Future[Any]", self)
-        if not future.done():
-            return
-        if isinstance(error := future.exception(), Exception):
-            self.set_exception(error)
+        self._name = b""
+        self._give: Callable[[int, bytes], object] | None = None
+        self._reply: tuple[int, bytes] | None = None
+
+    @staticmethod
+    def pass_on(inline: PendingCall, name: bytes, give: Callable[[int, bytes], object]) -> None:
+        """Pass the reply of the object `name` to `give(kind, body)`, as soon as there is one."""
+        self = cast("Encoding", inline.future)
+        if self._reply is None:
+            self._name, self._give = name, give
         else:
-            self.set_result(future.result())
+            give(*self._reply)
 
     def done(self) -> bool:
-        return self._give is None
+        return self._reply is not None
 
     def set_result(self, value: object) -> None:
-        if (give := self._give) is not None:
-            self._give = None
-            give(*encode_value(self._codec, value))
+        self._set(encode_value(self._codec, value))
 
     def set_exception(self, error: Exception) -> None:
-        if isinstance(error, CalleeExited) and error.reason == MOVED:
+        if isinstance(error, CalleeExited) and error.reason == MOVED and self._name:
             text = f"{decode_name(self._name)!r} has moved before it replied to the call, so the outcome is unknown"
             error = CalleeExited(text, MOVED)
-        if (give := self._give) is not None:
-            self._give = None
-            give(*encode_failure(self._codec, error))
+        self._set(encode_failure(self._codec, error))
+
+    def _set(self, reply: tuple[int, bytes]) -> None:
+        self._reply, give, self._give = reply, self._give, None
+        if give is not None:
+            give(*reply)
 
 
 def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, call: DirectCall) -> None:
@@ -83,9 +84,8 @@ def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, 
     name, _, router_node, creation, serial, fence, sequence, _, _, arguments, chain, _, key, method = call
     scheduler, codec, answer = kernel.scheduler, kernel.codec, NOT_INLINE
     control = None if transport.acting or scheduler.inline_budget <= 0 else find_local(name, fence, key)
-    cell = None if control is None else control.cell
-    if cell is not None and not (
-        cell.scheduled or cell.pid in chain or method in cell.server._quorate_reentrant
+    if control is not None and not (
+        (cell := control.cell).scheduled or cell.pid in chain or method in cell.server._quorate_reentrant
     ):
         try:
             args, kwargs = codec.decode_call(arguments)
@@ -97,7 +97,7 @@ def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, 
             context, tick = Context(), scheduler.monitor.tick
             if chain:
                 context.run(CALL_CONTEXT.set, CallContext(tuple(chain)))
-            answer = context.run(cell.call_inline, method, tuple(args), kwargs)
+            answer = context.run(control.call_inline, method, tuple(args), kwargs, partial(Encoding, codec))
             # If calls take long, further ones go to the run queue, whose turns are limited in time.
             scheduler.inline_budget = scheduler.inline_budget - 1 if scheduler.monitor.tick == tick else 0
     if answer is NOT_INLINE:
@@ -105,7 +105,7 @@ def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, 
         return
     give = partial(_reply, transport, codec, Pid(router_node, creation, serial), name, sequence)
     if type(answer) is PendingCall:
-        Encoding(codec, key or name, answer, give)
+        Encoding.pass_on(answer, key or name, give)
     else:
         give(*encode_value(codec, answer))
 

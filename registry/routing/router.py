@@ -44,6 +44,7 @@ from quorate.core import (
 from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import current_call_chain
+from quorate.core.servers.ref import checked_timeout
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
@@ -86,6 +87,8 @@ AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover,
 CLOSED_AT_ONCE = 100  # proxies stopped in one turn of the loop
 GONE_AFTER_S = 0.3  # how long a host whose session has ended may take to return unhandled messages
 FREE_AFTER_S = 5.0  # for which the proxy of a removed singleton stays, so that calls fail immediately
+# Inline calls in one turn of the loop, after which each caller yields. That leaves the direct way open for the other callers.
+UNBROKEN_CALLS = 64
 REPEATS = 5  # of an idempotent call: it may be the call itself that ends one owner after the other
 _NOT_HANDLED = (NoProcess, NotConnected, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
 
@@ -116,7 +119,7 @@ class SingletonRef(Ref[S_co]):
     __slots__ = ("_proxy", "key", "name")
 
     def __init__(self, proxy: "SingletonProxy", timeout_s: float | None, key: bytes = b"") -> None:
-        self._kernel, self._timeout_s = proxy.router.node.kernel, timeout_s
+        self._kernel, self._timeout_s = proxy.router.kernel, timeout_s
         self._proxy, self.name, self.key = proxy, proxy.name, key
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
@@ -140,6 +143,10 @@ class SingletonRef(Ref[S_co]):
             if type(answer) is PendingCall:
                 return await kernel.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
+                scheduler = kernel.scheduler
+                if scheduler.inline_limit - scheduler.inline_budget > UNBROKEN_CALLS:
+                    scheduler.renew_soon()
+                    await asyncio.sleep(0)
                 return answer
         content = (ENTITY, (self.key, name, args, kwargs), {}) if self.key else (name, args, kwargs)
         if kernel.tracer is None:
@@ -169,7 +176,7 @@ class SingletonRef(Ref[S_co]):
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":
         """See `Ref.within`."""
-        return type(self)(self._proxy, super().within(timeout_s)._timeout_s, self.key)
+        return type(self)(self._proxy, checked_timeout(timeout_s), self.key)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, SingletonRef):
@@ -278,7 +285,7 @@ class SingletonProxy:
         if control is None:
             return NOT_INLINE
         scheduler.inline_budget -= 1
-        answer = control.cell.call_inline(method, args, kwargs)
+        answer = control.call_inline(method, args, kwargs, router.encoding)
         if answer is NOT_INLINE:
             return answer
         if type(answer) is not PendingCall:
@@ -289,7 +296,7 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
-        Encoding(codec, key or self.name, answer, partial(self._answer, waiting))
+        Encoding.pass_on(answer, key or self.name, partial(self._answer, waiting))
         return waiting
 
     def _send_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -523,6 +530,7 @@ class Router:
         self.transport = transport
         self._add_partition = add_partition
         self.find_local = find_local
+        self.encoding = partial(Encoding, self.codec)
         self._proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it
         self.last_number = 0  # of the routes that were freed; hosts may still remember it

@@ -6,6 +6,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from inspect import isawaitable
+from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
 from quorate.consensus import Compare
@@ -21,8 +22,8 @@ from quorate.core import (
     Ref,
     Request,
     SubjectLogger,
-    start_held,
 )
+from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.schedule import job_id
@@ -163,7 +164,7 @@ class Activation:
     def _begin(self, state: object, control: ProcessControl) -> "asyncio.Future[Any] | None":
         """A faster `take_over`, for a class whose start needs nothing else."""
         try:
-            steps = control.run_now(lambda server: server.take_over(state))
+            steps = control.run_now(methodcaller("take_over", state))
         except USERS_ERRORS as error:
             self._failed(error)
             return None
@@ -354,7 +355,7 @@ class Activation:
 
     def end(self, reason: object) -> None:
         """Stop the process."""
-        self.step(Event.END)
+        self.step(Event.DROP if self.interrupted else Event.END)
         if self.control is not None:
             self.control.hold()
             self.shard.site.kernel.stop_process(self.control.pid, reason)

@@ -147,9 +147,10 @@ class StatesByKey:
         await self._write(key, data, runs=() if self._merges is None else self._merges.runs_in(key))
         self._left.pop(key, None)
 
-    async def delete(self, key: bytes) -> None:
+    async def delete(self, key: bytes, fence: int) -> None:
+        """Delete the state of the activations up to this fence."""
         self._left.pop(key, None)
-        await self._write(key, None, retires=True)
+        await self._write(key, None, retires=fence)
 
     async def _write(
         self,
@@ -158,7 +159,7 @@ class StatesByKey:
         *,
         runs: Sequence[int] = (),
         based_on: int | None = None,
-        retires: bool = False,
+        retires: int = 0,
     ) -> bool:
         """Save a state, or delete it (None). It contains those of the activations `runs`. Raises as `Lease.txn` does.
 
@@ -166,27 +167,34 @@ class StatesByKey:
         """
         record, merges = self._for_writing(key), self._merges
         _require_small(key, state)
+        # The base for `reconcile` depends on whether a deletion was carried out. So that leaves records, until it is confirmed.
+        traced = state is None and merges is not None and based_on is None
+        paths = [record.key]
 
         def change() -> Write | None:
             if based_on not in (None, record.revision):
                 return None
             also = () if merges is None else merges.with_write(key, record.last, runs, retires=retires)
-            if state is None and key not in self._doubted and not self._holder.may_lack():
+            paths[1:] = [put.key for put in also]
+            if state is None and not (traced or key in self._doubted or self._holder.may_lack()):
                 return Write(None, also)
             # A late write, or a state that was left, is refused only while there is a record.
             return Write(fence_bytes(self._lease.fence) + (state or b""), also)
 
         try:
-            return await record.write(self._lease, change)
+            written = await record.write(self._lease, change)
         except (OutcomeUnknown, asyncio.CancelledError, GeneratorExit):
             self._doubted[key] = record
             raise
+        if traced:
+            self.tidy(paths)
+        return written
 
-    def tidy(self) -> None:
+    def tidy(self, paths: Sequence[bytes] = ()) -> None:
         if not self._holder.may_lack() and not self._shard.over:
-            head = entity_key(self._lease.name, b"")
-            items = self._lease.site.store.peek_range(head).value
-            if needless := [one for one in items if len(one.value) == FENCE_BYTES]:
+            head, store = entity_key(self._lease.name, b""), self._lease.site.store
+            items = [store.peek(path).value for path in paths] or store.peek_range(head).value
+            if needless := [one for one in items if one is not None and len(one.value) == FENCE_BYTES]:
                 self._lease.site.task(self._clear(needless, len(head)))
 
     async def _clear(self, items: list[KeyValue], head: int) -> None:
@@ -341,7 +349,7 @@ class StatesByKey:
         shard, record, merges = self._shard, self._for_writing(key), self._merges if left.run else None
         if left.state is None and not shard.kind._quorate_hands_over:
             return  # left by a version that took the lack of `hand_over` for a deletion
-        if merges is not None and merges.is_needless(key, left.run, left.fence):
+        if merges is not None and merges.is_needless(key, left.run):
             return
         if merges is None and record.doubt is None and left.state == state_in(record.last):
             return
@@ -376,9 +384,7 @@ class StatesByKey:
                 return
             base = one.state
         if state != base:
-            await merges.add(
-                key, record, left.fence, Parked(state, left.run, left.node, base, bool(left.interrupted))
-            )
+            await merges.add(key, record, Parked(state, left.run, left.node, base, bool(left.interrupted)))
 
 
 def _entries(cargo: Any) -> dict[bytes, Left]:

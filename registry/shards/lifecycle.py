@@ -6,7 +6,8 @@
 
 Each of these can be left for good, and then only the exit of the process follows:
 
-    end     the library stops it         ENDING   ──> STOPPED
+    end     the library stops it         ENDING   ──> STOPPED, or DROPPED if it was not asked to `stop`
+    drop    its memory must not count    DROPPED  ──> STOPPED
     retire  it has deleted its state     RETIRED  ──> STOPPED, or REFUSING ──> FAILED if it never began
     fail    `take_over` has raised       FAILING  ──> FAILED
     exit    nobody has asked for it      CRASHED, or FAILED if it never began
@@ -23,6 +24,7 @@ class Stage(IntEnum):
     DRAINING = auto()
     HANDED = auto()
     ENDING = auto()
+    DROPPED = auto()
     FAILING = auto()
     RETIRED = auto()
     REFUSING = auto()
@@ -37,13 +39,14 @@ class Event(IntEnum):
     GO_ON = auto()
     HANDED = auto()
     END = auto()
+    DROP = auto()
     FAIL = auto()
     RETIRE = auto()
     EXIT = auto()
 
 
 _S, _E = Stage, Event
-_LIVE = {_E.END: _S.ENDING, _E.RETIRE: _S.RETIRED, _E.EXIT: _S.CRASHED}
+_LIVE = {_E.END: _S.DROPPED, _E.DROP: _S.DROPPED, _E.RETIRE: _S.RETIRED, _E.EXIT: _S.CRASHED}
 
 NEXT: dict[Stage, dict[Event, Stage]] = {
     _S.STARTING: {
@@ -54,9 +57,10 @@ NEXT: dict[Stage, dict[Event, Stage]] = {
         _E.EXIT: _S.FAILED,
     },
     _S.RUNNING: {**_LIVE, _E.STOP: _S.DRAINING},
-    _S.DRAINING: {**_LIVE, _E.GO_ON: _S.RUNNING, _E.HANDED: _S.HANDED},
-    _S.HANDED: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING},
+    _S.DRAINING: {**_LIVE, _E.GO_ON: _S.RUNNING, _E.HANDED: _S.HANDED, _E.END: _S.ENDING},
+    _S.HANDED: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING, _E.END: _S.ENDING},
     _S.ENDING: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},
+    _S.DROPPED: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},
     _S.FAILING: {_E.RETIRE: _S.REFUSING, _E.EXIT: _S.FAILED},
     _S.RETIRED: {_E.EXIT: _S.STOPPED},
     _S.REFUSING: {_E.EXIT: _S.FAILED},
@@ -67,6 +71,8 @@ NEXT: dict[Stage, dict[Event, Stage]] = {
 """An event that is not listed for a stage has come too late, and changes nothing."""
 
 MAY_HANDLE = frozenset({_S.RUNNING, _S.DRAINING})  # messages and jobs may begin
-MAY_SAVE = frozenset({_S.STARTING, _S.RUNNING, _S.DRAINING, _S.HANDED, _S.ENDING, _S.FAILING})
+MAY_SAVE = frozenset(
+    {_S.STARTING, _S.RUNNING, _S.DRAINING, _S.HANDED, _S.ENDING}
+)  # the last one in `terminate`
 DELETED = frozenset({_S.RETIRED, _S.REFUSING})
 OVER = frozenset({_S.STOPPED, _S.CRASHED, _S.FAILED})

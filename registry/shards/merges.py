@@ -10,7 +10,7 @@ owner notes its revision.
 
     0, fence of the activation, hash of the key   ->  eight zeros and the state; later, the fence of the owner that took it in
     1, fence of the owner, hash of the key        ->  the revision
-    2, eight zeros, hash of the key               ->  the fence of the owner under which the object has retired
+    2, eight zeros, hash of the key               ->  a fence: no state of an activation up to it counts, because the object has retired
 
 No encoded name begins with these bytes. Records of eight bytes are removed together with the empty ones of deleted objects.
 """
@@ -78,9 +78,9 @@ class Merges:
         """The owner that has taken in the state of an activation. 0: it waits. None: it has no record."""
         return self._number(_STATE, run, key)
 
-    def is_needless(self, key: bytes, run: int, fence: int) -> bool:
-        """Whether a state of the owner `fence` is here already, or its object has retired under a later owner."""
-        return self.taken_by(key, run) is not None or (self._number(_RETIRED, 0, key) or 0) > fence
+    def is_needless(self, key: bytes, run: int) -> bool:
+        """Whether the state of an activation is here already, or its object has retired since it began."""
+        return self.taken_by(key, run) is not None or (self._number(_RETIRED, 0, key) or 0) >= run
 
     def last_revision(self, key: bytes, present: KeyValue | None, fence: int) -> int:
         """That of the last record that the owner `fence` has written for a key; 0 if there is none."""
@@ -99,29 +99,28 @@ class Merges:
         return [one.run for one in self.held.get(key, ())]
 
     def with_write(
-        self, key: bytes, present: KeyValue | None, runs: Iterable[int], *, retires: bool
+        self, key: bytes, present: KeyValue | None, runs: Iterable[int], *, retires: int
     ) -> list[Put]:
         """What goes with a write that replaces the `present` record, and contains the states of the activations `runs`.
 
-        After one that `retires` the object, no earlier state counts.
+        It `retires` the activations up to that fence, if any.
         """
         fence = self._shard.lease.fence
         numbers = {self._path(_STATE, run, key): fence for run in runs}
         if retires:
             numbers |= {one.key: fence for one in self._waiting() if _decoded(one)[0] == key}
-        if retires and self._holder.may_lack():
-            numbers[self._path(_RETIRED, 0, key)] = fence
+            numbers[self._path(_RETIRED, 0, key)] = retires
         if present is not None and fence_in(present) < fence and self._holder.may_lack():
             numbers[self._path(_REVISION, fence_in(present), key)] = present.mod_revision
         return [Put(path, fence_bytes(number)) for path, number in numbers.items()]
 
-    async def add(self, key: bytes, record: GuardedRecord, fence: int, parked: Parked[bytes | None]) -> None:
-        """Store an encoded state of the owner `fence`, for `deliver`. Raises as `Lease.txn` does."""
+    async def add(self, key: bytes, record: GuardedRecord, parked: Parked[bytes | None]) -> None:
+        """Store an encoded state, for `deliver`. Raises as `Lease.txn` does."""
         path, lease = self._path(_STATE, parked.fence, key), self._shard.lease
         fields = [key, parked.state, parked.fence, parked.node, parked.base, parked.interrupted]
         async with record.lock():  # so that the object does not retire meanwhile
             await record.settle(lease)
-            if not self.is_needless(key, parked.fence, fence):
+            if not self.is_needless(key, parked.fence):
                 retired = self._path(_RETIRED, 0, key)
                 guards = [absent(path), unchanged(retired, revision_of(self._store.peek(retired).value))]
                 await lease.txn(guards, [Put(path, fence_bytes(0) + pack(fields))])

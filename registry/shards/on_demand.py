@@ -77,7 +77,7 @@ class OnDemand(Keys):
         """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
         shard, key, server = self.shard, activation.key, activation.server
         assert isinstance(shard.states, StatesByKey) and server is not None
-        await shard.states.delete(key)
+        await shard.states.delete(key, activation.fence)
         activation.deleted()
         for pending in (server._quorate_erase(), shard.reminders().cancel(key, None)):
             if pending is not None:

@@ -149,7 +149,7 @@ class Residents(Keys):
         shard = self.shard
         assert isinstance(shard.states, StatesByKey)
         self._forget_failures(key)
-        await shard.states.delete(key)
+        await shard.states.delete(key, spec.revision)
         erased = shard.stored().erase(key) if issubclass(shard.kind, Durable) else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:

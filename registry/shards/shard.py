@@ -267,6 +267,8 @@ class Shard:
             rest = Rest(self.lease, self, self.policy.patience, lambda: not self.over)
             await rest.beside_reentrant()  # reentrant calls may wait for ever
             await rest.unfinished()
+            if one is not None:
+                one.step(Event.STOP)
             self.end(reason)
 
     def interrupt(self) -> None:

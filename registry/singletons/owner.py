@@ -75,6 +75,7 @@ from .ownership_machine import Ownership, Phase
 from .transactions import Transactions
 
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
+SAVE_S = 1.0  # for the checkpoint before `terminate`
 REMOVED, INTERRUPTED = "removed", "interrupted"  # exit reasons
 
 
@@ -521,7 +522,7 @@ class ShardOwner:
     async def _commit(self, effect: o.Commit, tenure: Tenure) -> None:
         """If `terminate` makes a checkpoint, the commit names no attempt, so the target ignores the cargo that it has."""
         self._to_keep, sent = None, _cargo_of(tenure)
-        await tenure.shard.terminate(MOVED)
+        await self._terminate(tenure)
         try:
             if len(data := _cargo_of(tenure)) > CHECKPOINT_BYTES:
                 await self._write_large(tenure, data)
@@ -534,6 +535,15 @@ class ShardOwner:
             self._tell(self.machine.commit_failed, effect.fence, unknown=isinstance(error, OutcomeUnknown))
         else:
             self._tell(self.machine.commit_answered, effect.fence, own, revision)
+
+    async def _terminate(self, tenure: Tenure) -> None:
+        """Run `terminate`. It may take long, and the node may die in it, so try to save the cargo first."""
+        shard = tenure.shard
+        if shard.active and shard.kind._quorate_terminates and tenure.may_park():
+            with suppress(ClaimLost, StoreError, TooLarge, TimeoutError):
+                async with timeout(self._site.clock, SAVE_S):
+                    await tenure.checkpoint(_cargo_of(tenure))
+        await shard.terminate(MOVED)
 
     async def _write_large(self, tenure: Tenure, data: bytes) -> None:
         """Wait until the cargo is on this node's disk, or that has failed or takes too long. Raises `StoreError`."""
@@ -605,7 +615,7 @@ class ShardOwner:
         shard, parking = tenure.shard, self._host.keeper.parking
         if await self._collect(tenure, Phase.RETIRING, attempt) is None:
             return
-        await shard.terminate(MOVED)
+        await self._terminate(tenure)
         if shard.over or self.machine.phase is not Phase.RETIRING:
             return  # its cargo is kept by what has ended it
         data, given_up = _cargo_of(tenure), self._site.kernel.loop.create_future()

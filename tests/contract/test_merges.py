@@ -1,9 +1,11 @@
 """A parked state counts once, whatever happens while it is taken in."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
+from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import ENTITIES
 from tests.registry.support import next_write
 
@@ -50,19 +52,19 @@ def only(stage, key):
     stage.subjects = [one for one in stage.subjects if one.key == key]
 
 
+async def cut_off(stage, worker):
+    stage.sim.isolate(worker)
+    await asyncio.sleep(15)
+
+
 async def cut_off_in_the_merge(stage, key, *, lands):
     """The second worker is cut off when it writes that it has merged the state. Then it comes back."""
-
-    async def cut():
-        stage.sim.isolate(SECOND)
-        await asyncio.sleep(15)
-
     write = next_write(
         stage.sim.node(SECOND).store,
         b"s",
         "is unconfirmed" if lands else "is lost",
         only=lambda put: key in stage.world.offered and key.encode() in put.key,
-        **{"after" if lands else "before": cut},
+        **{"after" if lands else "before": partial(cut_off, stage, SECOND)},
     )
     await stage.pin(SECOND)
     stage.sim.heal()
@@ -141,3 +143,62 @@ async def test_half_a_message_reaches_reconcile_although_the_store_refused_it_at
     await stage.pin(SECOND)
     await stage.until_on(SECOND)
     assert await words(stage) == {key: ["a", "b", "half"]}
+
+
+class SavesInTerminate(Probe):
+    async def terminate(self, reason):
+        await self._commit()
+
+
+class MergesAndSavesInTerminate(SavesInTerminate, Merges):
+    pass
+
+
+@on_stage(MergesAndSavesInTerminate)
+async def test_terminate_cannot_save_a_state_that_goes_to_reconcile(stage):
+    await stage.tell("save", "a")
+    calls = asyncio.ensure_future(stage.ask("save_slowly", "half", 1000))
+    await stage.sim.run_for(1)
+    await stage.sim.stop(FIRST, drain_s=20)
+    await stage.start(FIRST)
+    await calls
+    await stage.sim.run_for(8)
+    assert await words(stage) == stage.all_are(["a", "half"])
+
+
+@on_stage(SavesInTerminate)
+async def test_terminate_of_an_unused_object_does_not_displace_a_parked_state(stage):
+    await park(stage)
+    await stage.pin(SECOND)
+    stage.sim.heal()
+    await stage.sim.run_for(8)
+    assert await words(stage) == stage.all_are(["a", "parked"])
+
+
+class Clears(Merges):
+    async def clear(self):
+        self.words = []
+        await self.checkpoint(None)
+
+    async def reconcile(self, parked):
+        self.words = [word for word in self.words if word in parked.state or word not in (parked.base or [])]
+        await super().reconcile(parked)
+
+
+@pytest.mark.parametrize("method", ["clear", "close"])
+@on_stage(Clears)
+async def test_a_deletion_counts_although_its_owner_has_not_heard_of_it(stage, method):
+    only(stage, key := "entity/Clears")
+    await stage.tell("save", "a")
+    await stage.tell("note", "deleted")
+    store = stage.sim.node(FIRST).store
+    next_write(store, ENTITIES, "is unconfirmed", op=Put | Delete, after=partial(cut_off, stage, FIRST))
+    await stage.ask(method)
+    await stage.until_on(SECOND)
+    await stage.tell("save", "a")
+    stage.sim.heal()
+    await stage.sim.run_for(20)
+    assert await words(stage) == {key: ["a"]}
+    await stage.tell(method)
+    await stage.sim.run_for(1)
+    assert not [one for one in store.peek_range(ENTITIES).value if key.encode() in one.key]

@@ -33,6 +33,12 @@ class Listens(Probe):
         self.waiting = self.caller()
         return self.waiting.later()
 
+    def answer_and_clear(self):
+        batch, caller = [1, 2], self.caller()
+        caller.reply(batch)
+        batch.clear()
+        return caller.later()
+
     def answer(self):
         if hasattr(self, "waiting"):
             self.waiting.reply("answer")
@@ -125,6 +131,13 @@ async def test_a_partition_moves_after_a_deferred_reply_and_a_singleton_does_not
     await stage.tell("answer")
     assert await calls == stage.by_kind(singleton=quorate.CalleeExited, partitioned="answer", entity="answer")
     await stage.until_on(SECOND)
+
+
+@on_stage(Listens)
+async def test_a_reply_is_copied_at_the_moment_when_it_is_given(stage):
+    for via in (FIRST, FIRST, SECOND, SECOND):  # the second call takes the direct way
+        for one in stage.subjects:
+            assert await stage.call(one, "answer_and_clear", via=via) == [1, 2]
 
 
 @on_stage(Listens)

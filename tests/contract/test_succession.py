@@ -169,6 +169,18 @@ async def test_the_next_owner_starts_from_a_checkpoint_in_terminate(stage, event
     assert await stage.ask("read") == stage.all_are(["a", "last"])
 
 
+def test_what_was_handed_over_survives_a_death_in_terminate():
+    async def story(stage):
+        stage.world.midway_s = 4.0
+        await move(stage)
+        await stage.sim.run_for(2)
+        stage.sim.kill(FIRST)
+        await stage.until_on(SECOND)
+        assert await add(stage) == [2, 2, 2]
+
+    play(story)
+
+
 def test_a_move_that_fails_after_terminate_starts_the_singleton_again_with_its_state():
     async def main():
         async with staged([one := subject_of("singleton", Hook)]) as stage:

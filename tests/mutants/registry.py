@@ -290,6 +290,27 @@ MUTANTS = (
         "self.recorded = self._last",
         first="entities/test_schedule.py::test_a_clock_that_is_behind_for_two_minutes_does_not_make_a_job_run_again_for_half_a_day",
     ),
+    Mutant(
+        "a state merged while one that it contains is being merged",
+        "custody/machine.py",
+        "any(map(self.merging, held_by(offer)))",
+        "self.merging(offer.fence)",
+        first="custody/test_machine.py::test_each_change_counts_once[two_merges_overlap]",
+    ),
+    Mutant(
+        "a missing state replaced by that of an unused owner",
+        "custody/machine.py",
+        "return not used and self.began is not None and",
+        "return False and",
+        first="custody/test_machine.py::test_each_change_counts_once[an_unused_owner_needs_no_base]",
+    ),
+    Mutant(
+        "a checkpoint in doubt never taken for the base",
+        "custody/machine.py",
+        "offer.checkpoint if missing.base == offer.revision else offer.in_doubt",
+        "offer.checkpoint",
+        first="custody/test_machine.py::test_each_change_counts_once[a_checkpoint_in_doubt_has_landed]",
+    ),
 )
 
 REGISTRY = Group("registry", "registry", "tests/registry", (), MUTANTS, only_first=True)

@@ -30,3 +30,8 @@ def test_an_exit_ends_each_stage_and_nothing_else_does():
 
 def test_nothing_is_handled_after_the_library_has_begun_to_stop_it():
     assert not reachable(Stage.ENDING, Stage.FAILING) & MAY_HANDLE
+
+
+def test_nothing_is_saved_once_the_memory_does_not_count():
+    dropped = {NEXT[stage][Event.DROP] for stage in MAY_SAVE - {Stage.ENDING}}
+    assert not reachable(*dropped, Stage.FAILING, NEXT[Stage.RUNNING][Event.END]) & MAY_SAVE
