@@ -410,14 +410,14 @@ def _create(constructor: Callable[..., Any], steps: Any, options: dict[str, Any]
 
 
 def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> Dependents:
-    """Gate a process that was just created, and everything that it starts (see `start_held`). Call it before
-    any of the process's code runs.
+    """Gate a process that was just created, and everything that it starts (see `start_held`). Call it in the
+    process's context, before any of its code runs.
     """
     kernel = cell.kernel
     dependents = Dependents(cell, gate, lasts_s)
-    cell.set_gate(Gate(gate, cell.pid, lasts_s))
-    cell.context.run(DEPENDENTS.set, dependents)
-    cell.context.run(PROGRAM.set, dependents.program)
+    cell.gate = Gate(gate, cell.pid, lasts_s)
+    DEPENDENTS.set(dependents)
+    PROGRAM.set(dependents.program)
     factory = TaskFactory.of(kernel.loop)
     if factory is None:  # not installed yet, or replaced by the program
         factory = TaskFactory(kernel.loop.get_task_factory())

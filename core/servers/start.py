@@ -50,7 +50,7 @@ def start(
     cell.scheduled = True  # no message is handled before __init__ has returned
     kernel.adopt(cell)
     if gate is not None:
-        cell.need_control().dependents = guard(cell, gate, lasts_s)
+        cell.need_control().dependents = cell.context.run(guard, cell, gate, lasts_s)
     try:
         cell.context.run(_initialise, cell, args, kwargs)
     except Exit as refusal:

@@ -56,6 +56,7 @@ ON_VOTERS = b"sv/"
 PARTITIONS = 1024  # for each class; another number would lose all entities
 
 _TEXT, _OTHER, PARTITION = b"s", b"v", b"p"  # the first byte of an encoded name
+_PARTITION_NAME = PARTITION + b"%04d%s"
 SEPARATOR = "::"  # between a namespace and a name in it
 _NOT_TEXT = "\0"  # in a namespace: the rest of the name is an encoded term
 _LIMIT_BYTES = KEY_LIMIT_BYTES - 3
@@ -81,9 +82,14 @@ def partition_of(kind: str, key: bytes) -> PartitionName:
     return PartitionName(kind, hash64(key) % PARTITIONS)
 
 
+def entities_partition(kind: str, key: bytes) -> bytes:
+    """`partition_of`, encoded."""
+    return _PARTITION_NAME % (hash64(key) % PARTITIONS, kind.encode())
+
+
 def singletons_partition(kind: str, name: bytes) -> bytes:
     """The encoded name of the partition of a singleton."""
-    return encode_name(PartitionName(kind, PARTITIONS + hash64(name) % PARTITIONS))
+    return _PARTITION_NAME % (PARTITIONS + hash64(name) % PARTITIONS, kind.encode())
 
 
 def holds_singletons(partition: bytes) -> bool:
@@ -121,7 +127,7 @@ def encode_name(name: object) -> bytes:
     Raises `EncodeError` if the value cannot be a name, and `TooLarge`.
     """
     if isinstance(name, PartitionName):
-        return b"%s%04d%s" % (PARTITION, name.number, name.kind.encode())
+        return _PARTITION_NAME % (name.number, name.kind.encode())
     try:
         data = _TEXT + name.encode() if isinstance(name, str) else _OTHER + canonical(name)
     except UnicodeEncodeError as error:

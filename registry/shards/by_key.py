@@ -72,6 +72,7 @@ class StatesByKey:
         self._shard = shard
         self._lease = shard.lease
         self._holder = holder
+        self._head = entity_key(shard.lease.name, b"")
         self._left: dict[bytes, Left] = {}
         self._records: WeakValueDictionary[bytes, GuardedRecord] = (
             WeakValueDictionary()
@@ -84,9 +85,9 @@ class StatesByKey:
     # Records
 
     def record(self, key: bytes) -> GuardedRecord:
-        path, running = entity_key(self._lease.name, key), self._shard.active.get(key)
+        path, running = self._head + key, self._shard.active.get(key)
         last = self._lease.site.store.peek(path).value
-        if running is None and key not in self._records:
+        if running is None and not (self._records and key in self._records):
             return GuardedRecord(path, last)
         record = self._records[key] if running is None else running.record
         record.seen(last)
@@ -192,7 +193,7 @@ class StatesByKey:
 
     def tidy(self, paths: Sequence[bytes] = ()) -> None:
         if not self._holder.may_lack() and not self._shard.over:
-            head, store = entity_key(self._lease.name, b""), self._lease.site.store
+            head, store = self._head, self._lease.site.store
             items = [store.peek(path).value for path in paths] or store.peek_range(head).value
             if needless := [one for one in items if one is not None and len(one.value) == FENCE_BYTES]:
                 self._lease.site.task(self._clear(needless, len(head)))

@@ -18,8 +18,8 @@ from quorate.registry.records.keys import holds_singletons, is_partition
 
 from .by_key import StatesByKey
 from .on_demand import OnDemand
+from .quiescence import Patience
 from .residents import Residents
-from .rest import Patience
 from .shard import Policy
 from .solo import OneKey, WholeState
 

@@ -41,7 +41,7 @@ from .lease import GuardedRecord, Lease
 from .lifecycle import DELETED, Event, Stage
 from .message import LIBRARY, Message, Origin
 from .pacer import Countdown
-from .rest import Alone, Patience, Rest
+from .quiescence import Alone, Patience, Quiescence
 
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
@@ -196,7 +196,7 @@ class Shard:
         What takes too long is cancelled, unless one object is the shard, and it need not stop in any case.
         """
         self._quiescing = True
-        rest = Rest(self.lease, self, self.policy.patience, wanted)
+        rest = Quiescence(self.lease, self, self.policy.patience, wanted)
         if await rest.wait(stops=stops) or not wanted():
             return wanted()
         if self.policy.alone and not (stops or self.lease.hurried):
@@ -264,7 +264,7 @@ class Shard:
         if (one := self.active.get(b"")) is not None:
             await one.not_retiring()
         if one is None or one.stage not in DELETED:  # otherwise it ends by itself
-            rest = Rest(self.lease, self, self.policy.patience, lambda: not self.over)
+            rest = Quiescence(self.lease, self, self.policy.patience, lambda: not self.over)
             await rest.beside_reentrant()  # reentrant calls may wait for ever
             await rest.unfinished()
             if one is not None:
@@ -476,7 +476,7 @@ class Shard:
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
         one = self.active[key] = Activation(self, key, fence, self.states.record(key))
-        for message in self._take_waiting(key):
+        for message in self._take_waiting(key) if self.waiting else ():
             one.returned(message)
         return one, one.start()
 
@@ -510,7 +510,7 @@ class Shard:
 
     async def stop_alone(self, one: Activation, *, saves: bool) -> None:
         """Stop an activation after its jobs and the message in progress, while the shard goes on."""
-        rest = Rest(self.lease, Alone(one), self.policy.patience, self.lease.valid)
+        rest = Quiescence(self.lease, Alone(one), self.policy.patience, self.lease.valid)
         if not await rest.wait(stops=True) and await rest.unfinished() and saves:
             await rest.break_off()
         if saves:

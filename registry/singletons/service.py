@@ -30,6 +30,7 @@ from quorate.registry.records.keys import (
     PartitionName,
     encode_name,
     encode_prefix,
+    entities_partition,
     entity_key,
     is_partition,
     partition_of,
@@ -183,7 +184,7 @@ class Singletons:
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )
         encoded = encode_name(key)
-        name = encode_name(partition_of(self._node.exports.known_as(kind), encoded))
+        name = entities_partition(self._node.exports.known_as(kind), encoded)
         self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)

@@ -44,7 +44,7 @@ class Patience(NamedTuple):
     deferred: bool = False
 
 
-class Rest:
+class Quiescence:
     """One attempt, which ends early when it is no longer `wanted()`."""
 
     def __init__(self, lease: Lease, doors: Doors, patience: Patience, wanted: Callable[[], bool]) -> None:
