@@ -176,6 +176,7 @@ def test_a_row_whose_checksum_was_erased_does_not_pass_for_an_old_one(
         database.execute("INSERT INTO rows VALUES (?, ?)", (b"large", b"x" * 9000 + b"THE END"))
     read(tmp_path, files_in(tmp_path))
     with closing(sqlite3.connect(old_file)) as database, database:
+        database.execute("PRAGMA secure_delete = ON")  # or some builds leave the value in a free page
         replica.check_page(database, CLUSTER, b"")
     data = bytearray(old_file.read_bytes())
     while (at := data.find(b"THE END")) >= 0:
