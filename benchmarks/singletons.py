@@ -75,6 +75,10 @@ class Cell(quorate.Singleton[tuple[int, int, bytes]]):
         return self.pid, self.count, self.starts
 
 
+class PartitionedCell(Cell):
+    partitioned = True
+
+
 class Plain(quorate.GenServer):
     """What a call to a `Cell` is compared with: a server without a name or a lease."""
 
@@ -101,7 +105,7 @@ class Cluster:
         joins = ["--voters", ",".join(self.voters), "--data-dir", str(self._folder / name[0])]
         self.processes[name] = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "quorate", "node", "--name", name, *options),
-            *("--export", f"{__name__}:Cell", "--export", f"{__name__}:Plain"),
+            *(f"--export={__name__}:{kind.__name__}" for kind in (Cell, PartitionedCell, Plain)),
             *(joins if name in self.voters else ["--cluster", ",".join(self.voters)]),
             env={**os.environ, "QUORATE_COOKIE": COOKIE},
             stdout=asyncio.subprocess.DEVNULL,
@@ -118,11 +122,11 @@ class Cluster:
     async def joined(self, *names: str) -> None:
         await until(lambda: {member.node for member in self.node.members()}.issuperset(names))
 
-    async def cells(self, count: int) -> list[Ref[Cell]]:
+    async def cells(self, count: int, kind: type[Cell] = Cell) -> list[Ref[Cell]]:
         """Start singletons, and wait until each has answered."""
 
         async def started(number: int) -> Ref[Cell]:
-            ref = (await self.node.singleton(Name(Cell, f"cell/{number}"), timeout_s=LIMIT_S)).within(LIMIT_S)
+            ref = (await self.node.singleton(Name(kind, f"cell/{number}"), timeout_s=LIMIT_S)).within(LIMIT_S)
             await ref.call(Cell.facts)
             return ref
 
@@ -298,10 +302,10 @@ async def moves() -> list[Row]:
     return rows
 
 
-async def many() -> list[Row]:
+async def many(kind: type[Cell] = Cell) -> list[Row]:
     async with cluster() as made:
         began = time.perf_counter()
-        refs = await made.cells(SINGLETONS)
+        refs = await made.cells(SINGLETONS, kind)
         start_s = time.perf_counter() - began
         new = await made.join()
         await made.balanced()
@@ -311,19 +315,19 @@ async def many() -> list[Row]:
         made.processes[new].kill()
         await until(lambda: all(member.node != new for member in made.node.members()))
         failover_s = await seconds(facts(there))
-    share = SINGLETONS / 4
+    share, system = SINGLETONS / 4, "quorate, partitioned" if kind.partitioned else "quorate"
     return [
-        figure("start", "quorate", [start_s]),
+        figure("start", system, [start_s]),
         Row(
             "moves when a fourth node joins",
-            "quorate",
+            system,
             moved / share,
             "times its share",
             note=f"it has {len(there):,}",
         ),
         Row(
             f"that node is killed: its {share:,.0f} answer elsewhere",
-            "quorate",
+            system,
             failover_s,
             "s after its lease",
         ),
@@ -393,6 +397,7 @@ def objects() -> list[Row]:
 
 
 def run() -> list[Row]:
-    rows = [row for part in (alone, moves, many, deploy, erlang_global) for row in quorate.run(part()) or ()]
+    parts = (alone, moves, many, partial(many, PartitionedCell), deploy, erlang_global)
+    rows = [row for part in parts for row in quorate.run(part()) or ()]
     ring = measured(f"look-ups in a ring of {hashing.NODES} nodes", "quorate", "/s", hashing.look_ups(Ring))
     return [*rows, *(row for system in SYSTEMS for row in peer(system)), ring]

@@ -82,7 +82,7 @@ class Ring(Placement):
 
     def owners(self, key: Key, count: int) -> list[str]:
         found: list[str] = []
-        size = len(self._points)
+        size, count = len(self._points), min(count, len(self._nodes))
         if count <= 0 or not size:
             return found
         start = bisect_left(self._points, hash64(key))

@@ -5,6 +5,7 @@ from dataclasses import replace
 from math import inf
 
 from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
+from quorate.core import Pid
 from quorate.registry.records.keys import CHECKPOINTS, HISTORIES
 from quorate.registry.records.singleton_records import (
     Checkpoint,
@@ -19,6 +20,7 @@ from quorate.registry.shards.lease import revision_of
 from quorate.registry.shards.site import Site
 
 EXPIRY_S = 600.0  # for which a node may be away, before the states that it may have are given up
+DEAD_S = 1.0  # for which owners that start share the finding that a node is dead
 SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
 
 
@@ -32,11 +34,16 @@ class Histories:
         self._session_since = inf
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._watched: dict[str, None] = {}
+        self._dead: set[Pid] = set()
+        self._last: tuple[KeyValue | None, History] = None, History()
 
     # Records
 
     def stored(self, name: bytes) -> History:
-        return decode_history(self._site.codec, self._store.peek(HISTORIES + name).value)
+        item = self._store.peek(HISTORIES + name).value
+        if item is not self._last[0]:  # a start reads it several times
+            self._last = item, decode_history(self._site.codec, item)
+        return self._last[1]
 
     def of(self, name: bytes) -> History:
         """The history without states that never existed. Otherwise, it would grow whenever an owner leaves nothing."""
@@ -88,6 +95,16 @@ class Histories:
     def any_gone(self) -> bool:
         watched, self._watched = self._watched, {}
         return bool([node for node in watched if self.is_gone(node)])
+
+    def found_dead(self, host: Pid) -> None:
+        """This host has no session, and nothing listens at its address."""
+        if host not in self._dead:
+            self._dead.add(host)
+            self._site.clock.call_later(DEAD_S, self._dead.discard, host)
+
+    def is_worth_asking(self, state: Missing) -> bool:
+        dead = state.node not in self._members and self._site.directory.hosts.get(state.node) in self._dead
+        return not (dead or self.left_nothing(state) or self.is_gone(state.node))
 
     def left_nothing(self, state: Missing) -> bool:
         """Whether a state that the store lists as missing certainly does not exist, because its node has none."""

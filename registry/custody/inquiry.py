@@ -86,6 +86,8 @@ class Inquiry:
                     self._dialling[there] = no_link
                     reachable = just_left and not no_link.done() and site.now() < began + LINK_S
             if not reachable and node not in site.directory.members and not await histories.has_session(node):
+                if there is not None and no_link.done():
+                    histories.found_dead(there)
                 return answer.result() if answer.done() else None
             with suppress(TimeoutError):
                 async with timeout(site.clock, min(waits.next_s(), left_s)):

@@ -72,8 +72,7 @@ class Tenure:
         if found is not None and all(one.fence != found.fence for one in newer):
             found = None
         wanted = [one for one in newer if self._parks and (found is None or one.fence > found.fence)]
-        wanted = [one for one in wanted if not (histories.left_nothing(one) or histories.is_gone(one.node))]
-        if wanted:
+        if wanted := list(filter(histories.is_worth_asking, wanted)):
             self._inquiry = Inquiry(self._keeper, self.lease)
             offer = await self._inquiry.newest(
                 wanted, lambda offer, one: self.custody.may_begin_with(offer, one, self.history())

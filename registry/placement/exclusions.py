@@ -54,7 +54,8 @@ class Exclusions:
 
     def of(self, name: bytes, revision: int, now: float) -> list[Start]:
         """The nodes that are excluded now, the one whose exclusion ends first at the front."""
-        nodes = self._records.get((name, revision), {})
+        if not (nodes := self._records.get((name, revision))):
+            return []
         found = [(failures.until, node) for node, failures in nodes.items() if now < failures.until]
         return [node for _, node in sorted(found)]
 
