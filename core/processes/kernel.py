@@ -313,8 +313,8 @@ class Kernel:
         if cell is not None:
             await self.mailboxes.room(cell.pid.serial)
 
-    def request(self, to: Target, request: Request) -> None:
-        """Deliver a call or a cast."""
+    def request(self, to: Target, request: Request, size_bytes: int = 0) -> None:
+        """Deliver a call or a cast. `size_bytes` count against the limit of a mailbox on this node."""
         if isinstance(to, str):
             cell = self._names.get(to)
         elif type(to) not in (Pid, RemoteName):
@@ -333,7 +333,10 @@ class Kernel:
         except CallCycle as cycle:
             request.fail(cycle)
             return
-        cell.accept(request)
+        if size_bytes:
+            cell.accept_large(request, size_bytes)
+        else:
+            cell.accept(request)
 
     def _ask_node(self, to: Target, request: Request) -> None:
         """Handle a request without a receiving process. It may be for a service of the node itself."""

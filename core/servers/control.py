@@ -70,7 +70,6 @@ class Controlled(Runnable, Protocol):
     urgent: deque[Any] | None
     control: "ProcessControl | None"
     context: Context
-    optional: Any
     server: Any
     scheduled: bool
 
@@ -83,6 +82,8 @@ class Controlled(Runnable, Protocol):
     def at_rest(self) -> bool: ...
 
     def owed_answers(self) -> int: ...
+
+    def go_on(self) -> None: ...
 
     def become_idle(self) -> None: ...
 
@@ -194,9 +195,8 @@ class ProcessControl:
 
     def release(self) -> None:
         """Continue with the mailbox."""
-        self._held, cell = False, self.cell
-        if cell.mailbox is not None or cell.urgent is not None or cell.optional is not None:
-            self._wake()  # an idle process stays so, and can take an inline call
+        self._held = False
+        self.cell.go_on()  # a process without work stays idle, and can take an inline call
 
     @property
     def suspended(self) -> bool:

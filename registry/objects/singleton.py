@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_orig
 
 from quorate.core import (
     DecodeError,
+    Exit,
     Exports,
     Factory,
     GenServer,
@@ -98,6 +99,8 @@ class HostServices(Protocol):
     def ref(self) -> Ref[Any]: ...
 
     def dropped(self, parked: Parked[Any]) -> None: ...
+
+    def merge_failed(self) -> None: ...
 
 
 class _OwnNode:
@@ -516,6 +519,10 @@ async def _reconcile(
         result = server.reconcile(parked)
         if isawaitable(result):
             await result
+    except (Exception, Exit) as error:
+        if for_the_caller(_reconcile, error) is None:
+            server._quorate_host().merge_failed()
+        raise
     finally:
         _MERGED.set(None)
 

@@ -23,6 +23,7 @@ from quorate.core import (
     Request,
     SubjectLogger,
 )
+from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.reminders import Reminders
@@ -226,7 +227,8 @@ class Activation:
         if self.control is None or self._returned:
             self.returned(message)
         else:
-            self.shard.site.kernel.request(self.control.pid, message.give(self))
+            size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
+            self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
 
     def returned(self, message: Message) -> None:
         """There is no process to handle this message."""
@@ -424,6 +426,11 @@ class Activation:
         text = f"%s dropped the state that was parked on {parked.node}; define reconcile() to merge it"
         self.shard.site.report(text, self.key or self.shard.lease.name, self.fence)
 
+    def merge_failed(self) -> None:
+        """It crashes, and the state will be offered again. So its `terminate` must not save what it has merged."""
+        if self.control is not None and self.control.gate_open():
+            self.step(Event.DROP)
+
     def _job_record(self) -> GuardedRecord:
         if self._jobs is None:
             key = JOBS + (self.key or self.shard.lease.name)
@@ -455,6 +462,7 @@ class Activation:
         if fence != self.fence or control is None or self.server is None or not self.shard.lease.valid():
             raise ClaimLost(self.term, fence)
         if self._retiring is None and self.stage not in DELETED:
+            self._require(fence)
             self._retiring = Pending(self.shard.site.task(self._retire(was_suspended=control.suspended)))
             control.suspend()  # `hold` belongs to a move, which may begin or end meanwhile
         if self._retiring is not None:

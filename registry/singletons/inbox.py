@@ -127,9 +127,13 @@ class Inbox:
             case _:
                 routed.fail(NotCallable(f"{shard.describe(b'')} has no method {content.method!r}"))
                 return
-        # Only a message that has to wait is measured, because one from this node has to be encoded for that.
+        # A message from this node is measured only if it has to wait, because it has to be encoded for that.
         begins = key in shard.active or (shard.is_open and key not in shard.waiting)
-        size = 0 if begins else size_of(self.site.codec, envelope.message.body)
+        size = (
+            0
+            if begins and envelope.router.node == self.site.pid.node
+            else size_of(self.site.codec, envelope.message.body)
+        )
         shard.deliver(
             key,
             Request(method, tuple(args), kwargs, routed, content.chain, content.trace),

@@ -202,3 +202,19 @@ async def test_a_deletion_counts_although_its_owner_has_not_heard_of_it(stage, m
     await stage.tell(method)
     await stage.sim.run_for(1)
     assert not [one for one in store.peek_range(ENTITIES).value if key.encode() in one.key]
+
+
+class FailsOnceAfterTheMerge(MergesAndSavesInTerminate):
+    async def _merged(self):
+        if len(self.world.offered[self.name]) == 1:
+            self.fail()
+
+
+@on_stage(FailsOnceAfterTheMerge)
+async def test_terminate_cannot_save_a_merge_that_has_failed(stage):
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("save", "b")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
+    assert await words(stage) == stage.all_are(["a", "b", "parked"])

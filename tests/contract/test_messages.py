@@ -7,7 +7,7 @@ import pytest
 import quorate
 
 from .probes import Probe
-from .stage import CLIENT, FIRST, SECOND, on_stage
+from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage
 
 CALLERS = (CLIENT, FIRST, SECOND)
 
@@ -138,6 +138,18 @@ async def test_a_reply_is_copied_at_the_moment_when_it_is_given(stage):
     for via in (FIRST, FIRST, SECOND, SECOND):  # the second call takes the direct way
         for one in stage.subjects:
             assert await stage.call(one, "answer_and_clear", via=via) == [1, 2]
+
+
+@on_stage(Listens)
+async def test_the_mailbox_of_a_busy_object_is_limited_in_bytes(stage):
+    limit = quorate.MailboxLimit(policy="drop", size_bytes=25_000)
+    stage.sim.configure(THIRD, processes=quorate.ProcessConfig(mailbox=limit))
+    await stage.start(THIRD)
+    await stage.pin(THIRD)
+    await stage.until_on(THIRD)
+    await stage.tell("read")
+    replies = await asyncio.gather(stage.ask("write"), *[stage.ask("note", "x" * 10_000) for _ in range(4)])
+    assert replies == [stage.all_are(None)] * 4 + [stage.all_are(quorate.MailboxFull)]
 
 
 @on_stage(Listens)

@@ -181,6 +181,23 @@ def test_what_was_handed_over_survives_a_death_in_terminate():
     play(story)
 
 
+class RetiresIfEmpty(Probe):
+    async def terminate(self, reason):
+        if not hasattr(self, "words"):
+            await self.retire()
+
+
+@on_stage(RetiresIfEmpty)
+async def test_terminate_cannot_delete_a_state_that_was_never_taken_over(stage):
+    await stage.tell("save", "a")
+    stage.world.broken = FIRST
+    await stage.ask("fail")
+    await stage.ask("read")
+    stage.world.broken = None
+    await stage.sim.run_for(5)
+    assert await stage.ask("read") == stage.all_are(["a"])
+
+
 def test_a_move_that_fails_after_terminate_starts_the_singleton_again_with_its_state():
     async def main():
         async with staged([one := subject_of("singleton", Hook)]) as stage:
