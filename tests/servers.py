@@ -1,4 +1,4 @@
-"""Real PostgreSQL and Redis servers in temporary folders, and the programs that tests of real servers need."""
+"""Real PostgreSQL, PgBouncer and Redis servers in temporary folders, and the programs that tests of real servers need."""
 
 import os
 import shutil
@@ -8,16 +8,17 @@ import tempfile
 import threading
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-REQUIRED = ("initdb", "postgres", "redis-server", "etcd", "openssl")
+REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl")
 POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
 
 
 def find(name):
     """The path of a program, or None. Debian keeps those of PostgreSQL off the path."""
-    places = [*os.get_exec_path(), *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
+    places = [*os.get_exec_path(), "/usr/sbin", *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
     return shutil.which(name, path=os.pathsep.join(places))
 
 
@@ -67,14 +68,41 @@ def run_postgres_program(name, *arguments):
 
 
 @contextmanager
-def postgres(sockets, data=None):
+def postgres(sockets, data=None, *options):
     """Runs a server with its socket in the folder `sockets`, and yields its address. Without `data`, it is a new one."""
     if data is None:
         data = sockets / "data"
         run_postgres_program("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", data)
-    command = [program("postgres"), "-D", data, "-k", sockets, "-h", "", "-c", "fsync=off"]
+    command = [program("postgres"), "-D", data, "-k", sockets, "-h", "", "-c", "fsync=off", *options]
     with serving(command, "ready to accept", POSTGRES_USER, signal.SIGQUIT):
         yield f"postgresql://test@/postgres?host={sockets}"
+
+
+@contextmanager
+def standby(primary):
+    """Runs a standby with what the server at this address has now, and yields its address. It receives nothing later."""
+    with folder() as sockets:
+        data = sockets / "data"
+        run_postgres_program("pg_basebackup", "-d", primary, "-D", data, "--checkpoint=fast", "--no-sync")
+        (data / "standby.signal").touch()
+        with postgres(sockets, data) as address:
+            yield address
+
+
+@contextmanager
+def pgbouncer(server):
+    """Runs PgBouncer in transaction mode before the server with this address, and yields its own address."""
+    with folder() as sockets:
+        (sockets / "users").write_text('"test" ""\n')
+        (sockets / "pgbouncer.ini").write_text(
+            f"[databases]\npostgres = host={parse_qs(urlsplit(server).query)['host'][0]}\n"
+            f"[pgbouncer]\nunix_socket_dir = {sockets}\nlisten_port = 5432\n"
+            f"auth_type = trust\nauth_file = {sockets}/users\n"
+            "pool_mode = transaction\ndefault_pool_size = 5\nserver_round_robin = 1\n"
+        )
+        command = [program("pgbouncer"), sockets / "pgbouncer.ini"]
+        with serving(command, "process up", POSTGRES_USER, signal.SIGKILL):
+            yield f"postgresql://test@/postgres?host={sockets}"
 
 
 @contextmanager

@@ -19,6 +19,8 @@ REAL_RUNTIME = {
     "core/discovery/kubernetes.py",
     "core/discovery/multicast.py",
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
+    "consensus/engines/sql/postgres.py",
+    "consensus/engines/sql/postgres_connector.py",
 }
 # The other side of the ports: they make the time, the networks and the disks that nodes get.
 SURROUNDINGS = ("jepsen_like/simulation/", "jepsen_like/real/")

@@ -1,0 +1,181 @@
+"""Makes connections to PostgreSQL, for the log and for states, and says what their errors mean."""
+
+import asyncio
+import ipaddress
+import os
+import socket
+import ssl
+from contextlib import suppress
+from typing import Any
+
+import asyncpg
+
+from quorate.core.runtime.fork_guard import FORK_GUARD
+
+from .port import DatabaseProblem
+from .postgres_url import Host, PostgresUrl
+
+RESOLVE_S = 2.0  # for a name, when a node looks for its own address
+
+# By SQLSTATE, or its beginning: what it means, and whether it lasts. After these errors, nothing was committed.
+_REFUSALS = {
+    "25006": ("is read-only. Use the primary, or wait for the failover", False),
+    "28": ("refused the login. Check the user, the password, sslmode and pg_hba.conf", True),
+    "3D000": ("does not exist. Create it, or correct its name", True),
+    "3F000": (
+        "has lost the store's schema. Restore it, or restart all nodes to begin with an empty store",
+        False,
+    ),
+    "40": ("rolled the statement back", False),
+    "42501": (
+        (
+            "refused a permission. The role needs USAGE on the schema, SELECT, INSERT, UPDATE and DELETE on the tables "
+            "quorate_*, and EXECUTE on the routines quorate_*. The first start also needs CREATE"
+        ),
+        True,
+    ),
+    "42883": ("lacks the routines quorate_*. Restore the whole schema, not only its tables", False),
+    "42P01": (
+        "has lost the store's tables. Restore them, or restart all nodes to begin with an empty store",
+        False,
+    ),
+    "53100": ("is full. Free some space on its disk", False),
+    "53300": ("has too many connections. A node needs two: raise the limit, or use a pooler", False),
+    "55P03": ("is blocked by a lock, or waits for a synchronous standby. See pg_stat_activity", False),
+}
+_BAD_PARAMETER = ("refused a parameter of the URL. Correct or remove it", True)
+# PgBouncer has one SQLSTATE for all its errors.
+_POOLER_REFUSALS = {
+    "authentication failed": _REFUSALS["28"],
+    "no such user": _REFUSALS["28"],
+    "no such database": _REFUSALS["3D000"],
+    "no more connections": _REFUSALS["53300"],
+    "unsupported startup parameter": _BAD_PARAMETER,
+}
+
+
+class Connector:
+    """Connects to the writable host of a URL, and finds out whether a pooler stands in between."""
+
+    def __init__(self, url: PostgresUrl) -> None:
+        self.url = url
+        self.pooled = url.pooled  # then a connection keeps nothing from one transaction to the next
+        self._first = 0  # the host to try first
+        self._tls: ssl.SSLContext | None = None
+
+    async def connect(self) -> Any:
+        """Returns a connection of asyncpg, or raises its error. With several hosts, that is the one most likely to pass."""
+        hosts, first = self.url.hosts, self._first
+        errors: list[Exception] = []
+        for index in (*range(first, len(hosts)), *range(first)):
+            self._first = (index + 1) % len(hosts)  # a silent host can use up the caller's time
+            try:
+                async with asyncio.timeout(self.url.connect_timeout_s):
+                    connection = await self._connect_to(hosts[index])
+            except Exception as error:  # noqa: BLE001 - one of them is raised below
+                errors.append(error)
+            else:
+                self._first = index
+                return connection
+        raise min(errors, key=lambda error: self.problem(error).lasting)
+
+    async def own_host(self) -> str:
+        """The address of this machine on the route to the database. No packet is sent to the database."""
+        for host in self.url.hosts:
+            name = host.name or os.environ.get("PGHOST", "").partition(",")[0]
+            if name in ("", "localhost") or name.startswith("/"):
+                return "127.0.0.1"
+            if address := await _source_towards(name):
+                return address
+        # The name of a container resolves only while it runs.
+        address = await _source_towards(socket.gethostname())
+        if address is None or ipaddress.ip_address(address).is_loopback:
+            raise DatabaseProblem(f"the host of the database {self.url.where} is unknown, or has no route")
+        return address
+
+    def problem(self, error: Exception, *, sent: bool = False, writes: bool = False) -> DatabaseProblem:
+        """Explains the error of a login, or of a statement that was `sent`."""
+        refusal = _refusal(error) if sent else _refusal_of_login(error)
+        meaning, lasting = refusal or ("did not complete a statement" if sent else "cannot be reached", False)
+        # Further lines are details, which can quote a row.
+        cause = str(error).partition("\n")[0] or type(error).__name__
+        fatal = getattr(error, "severity_en", None) in ("FATAL", "PANIC")
+        return DatabaseProblem(
+            f"the database {self.url.where} {meaning} ({cause})",
+            in_doubt=sent and writes and (refusal is None or fatal),
+            lasting=lasting,
+        )
+
+    async def _connect_to(self, host: Host) -> Any:
+        if self.url.system_roots and self._tls is None:
+            self._tls = await asyncio.to_thread(_system_tls, self.url)
+        pooled = self.pooled
+        connection: Any = await asyncpg.connect(
+            self.url.dsn,
+            host=host.name or None,
+            port=host.port or None,
+            ssl=self._tls,
+            statement_cache_size=0 if pooled else 100,
+            max_cached_statement_lifetime=0,
+        )
+        try:
+            FORK_GUARD.add(connection._transport.get_extra_info("socket").fileno())
+            # A pooler invents the process id that it reports at the login.
+            probe = f"SELECT WHERE pg_backend_pid() = {connection.get_server_pid()}"
+            if pooled or await connection.execute(probe) == "SELECT 1":
+                return connection
+        except BaseException:
+            connection.terminate()
+            raise
+        connection.terminate()
+        self.pooled = True
+        return await self._connect_to(host)
+
+
+def _refusal(error: Exception) -> tuple[str, bool] | None:
+    state: str = getattr(error, "sqlstate", None) or ""
+    if state == "40003":  # statement_completion_unknown
+        return None
+    return _REFUSALS.get(state) or _REFUSALS.get(state[:2])
+
+
+def _refusal_of_login(error: Exception) -> tuple[str, bool] | None:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return "has a certificate that cannot be verified. Check the host's name and sslrootcert", True
+    if isinstance(error, asyncpg.TargetServerAttributeNotMatched):
+        return _REFUSALS["25006"]
+    if isinstance(error, ValueError) or getattr(error, "sqlstate", "") in (
+        "42704",
+        "42601",
+        "22023",
+        "55P02",
+    ):
+        return _BAD_PARAMETER
+    if "rejected SSL upgrade" in str(error):
+        return "has no TLS, which sslmode or channel_binding demands", True
+    known = (refusal for words, refusal in _POOLER_REFUSALS.items() if words in str(error))
+    return _refusal(error) or next(known, None)
+
+
+def _system_tls(url: PostgresUrl) -> ssl.SSLContext:
+    given, context = url.parameters, ssl.create_default_context()
+    context.set_alpn_protocols(["postgresql"])
+    if "sslcert" in given:
+        context.load_cert_chain(given["sslcert"], given.get("sslkey"), given.get("sslpassword", ""))
+    if given.get("ssl_min_protocol_version") == "TLSv1.3":
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    return context
+
+
+async def _source_towards(name: str) -> str | None:
+    with suppress(OSError, UnicodeError):
+        try:
+            found = socket.getaddrinfo(name, 5432, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
+        except socket.gaierror:
+            async with asyncio.timeout(RESOLVE_S):
+                found = await asyncio.get_running_loop().getaddrinfo(name, 5432, type=socket.SOCK_DGRAM)
+        for family, kind, _, _, address in found:
+            with suppress(OSError), socket.socket(family, kind) as probe:
+                probe.connect(address)
+                return str(probe.getsockname()[0])
+    return None

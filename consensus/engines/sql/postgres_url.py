@@ -1,0 +1,209 @@
+"""Reads the URL of a PostgreSQL database, as libpq, hosting services and other libraries write it.
+
+An error names the parameter and never a value, because a malformed URL can have its password anywhere.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from quorate.core import ConfigError
+
+CONNECT_TIMEOUT_S = 60.0
+NAME_BYTES = 63  # PostgreSQL truncates longer names
+
+_SCHEME = re.compile(r"(?:jdbc:)?(?:postgres|postgresql|postgis|pgsql)(?:\+\w+)?://", re.IGNORECASE)
+_PARTS = re.compile(r"(?:([^/?]*)@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?", re.DOTALL)
+_HOST = re.compile(r"(?:\[([^\]]+)\]|(/.*|[\w.-]*))(?::([0-9]*))?")
+_SCHEMA = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^\s,"]+))\s*(?:,|$)')
+_PATH_OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)search[_-]path=((?:\\.|\S)*)", re.IGNORECASE)
+_MALFORMED = (
+    "the PostgreSQL URL is malformed. Write postgresql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE, and percent-encode "
+    "the password: / is %2F, ? is %3F and @ is %40"
+)
+
+_SYNONYMS = {
+    "applicationname": "application_name",
+    "channelbinding": "channel_binding",
+    "connecttimeout": "connect_timeout",
+    "currentschema": "search_path",
+    "database": "dbname",
+    "timeout": "connect_timeout",
+}
+_SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
+_SSL_FLAGS = {"true": "require", "1": "require", "no-verify": "require", "false": "disable", "0": "disable"}
+_CHOICES = {
+    "channel_binding": ("disable", "prefer", "require"),
+    "gssencmode": ("disable", "prefer"),
+    "pgbouncer": ("true", "false"),
+    "ssl": (*_SSL_MODES, *_SSL_FLAGS),
+    "sslmode": (*_SSL_MODES, "no-verify"),
+    "sslnegotiation": ("postgres", "direct"),
+    "target_session_attrs": ("any", "primary", "read-write"),
+}
+_FOR_ASYNCPG = """
+dbname gsslib krbsrvname options passfile password port service ssl_max_protocol_version ssl_min_protocol_version
+sslcert sslcrl sslkey sslmode sslnegotiation sslpassword sslrootcert target_session_attrs user
+"""
+# These tune another client's pool, cache or sockets. A node has its own time limits.
+_IGNORED = """
+client_encoding command_timeout conn_health_checks conn_max_age connection_limit gssencmode keepalives keepalives_count
+keepalives_idle keepalives_interval load_balance_hosts max_overflow pool pool_max_conns pool_min_conns pool_size
+pool_timeout prepare_threshold prepared_statement_cache_size preparethreshold socket_timeout sslcompression sslsni
+statement_cache_size supa tcp_user_timeout uselibpqcompat
+"""
+# The first words of the server's settings, such as statement_timeout. The server checks the whole name.
+_SETTINGS = """
+application array backend backslash bytea check client commit compute constraint cpu createrole cursor
+datestyle deadlock debug default dynamic effective enable escape event exit extension extra from
+geqo gin hash icu idle intervalstyle io jit join lc lo local lock log logical maintenance max min
+parallel password plan quote random recursive role row scram search seq session standard statement
+stats synchronize synchronous tcp temp timezone trace track transaction transform update vacuum wal
+work xmlbinary xmloption
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A server, or the folder of its socket. What is empty comes from the `PG*` variables, or is libpq's default."""
+
+    name: str
+    port: str
+
+    def __str__(self) -> str:
+        name = f"[{self.name}]" if ":" in self.name and not self.name.startswith("/") else self.name
+        return f"{name}:{self.port}" if self.port else name
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresUrl:
+    """What a URL says."""
+
+    hosts: tuple[Host, ...]
+    schemas: tuple[str, ...]  # the search path; if it is empty, the role's own applies
+    pooled: bool
+    system_roots: bool  # the server's certificate is checked against the authorities of this machine
+    connect_timeout_s: float  # for each host
+    parameters: Mapping[str, str] = field(repr=False)
+
+    @property
+    def where(self) -> str:
+        """The address for messages."""
+        user = f"{self.parameters['user']}@" if "user" in self.parameters else ""
+        hosts = ",".join(quote(str(host), safe="[]:") for host in self.hosts)
+        kind = "schema" if len(self.schemas) == 1 else "search_path"
+        query = f"?{kind}={','.join(self.schemas)}" if self.schemas else ""
+        return f"postgresql://{user}{hosts}/{self.parameters.get('dbname', '')}{query}"
+
+    @property
+    def dsn(self) -> str:
+        """The URL for asyncpg, without the hosts. It has the password."""
+        return f"postgresql://?{urlencode(self.parameters)}"
+
+
+def is_postgres_url(text: str) -> bool:
+    return _SCHEME.match(text) is not None
+
+
+def read_url(text: str) -> PostgresUrl:
+    """Raises `ConfigError`. It does no I/O, and does not need asyncpg."""
+    given = _parameters(text.strip())
+    for name, choices in _CHOICES.items():
+        if name in given and given[name].lower() not in choices:
+            raise ConfigError(f"{name} in the PostgreSQL URL must be one of {', '.join(choices)}")
+        if name in given:
+            given[name] = given[name].lower()
+    hosts, schemas, system_roots = _take_hosts(given), _take_schemas(given), _take_tls(given)
+    pooled = given.pop("pgbouncer", "") == "true" or given.get("statement_cache_size") == "0"
+    timeout = given.pop("connect_timeout", "0")
+    if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]+)?", timeout):
+        raise ConfigError("connect_timeout in the PostgreSQL URL must be a number of seconds")
+    given.setdefault("application_name", given.pop("fallback_application_name", "quorate"))
+    if len(hosts) > 1:
+        given["target_session_attrs"] = "read-write"
+    given = {name: value for name, value in given.items() if name not in _IGNORED.split()}
+    for name in given:
+        if not (name in _FOR_ASYNCPG.split() or "." in name or name.split("_")[0] in _SETTINGS.split()):
+            if (
+                "@" in text.partition("?")[2] and "user" not in given
+            ):  # the name may be a piece of the password
+                raise ConfigError(_MALFORMED)
+            raise ConfigError(
+                f"the parameter {name} of the PostgreSQL URL is not supported. Remove it, or if it is a setting of the "
+                f"server, write options=-c{name}=VALUE"
+            )
+    return PostgresUrl(hosts, schemas, pooled, system_roots, float(timeout) or CONNECT_TIMEOUT_S, given)
+
+
+def _parameters(text: str) -> dict[str, str]:
+    """All parts by libpq's names. As in libpq, the query overrides what stands before it."""
+    scheme = _SCHEME.match(text)
+    parts = _PARTS.fullmatch(text, scheme.end()) if scheme else None
+    if parts is None or "\0" in unquote(text):
+        raise ConfigError(_MALFORMED)
+    login, hosts, database, query = parts.groups("")
+    if "@" in database or not all(re.match(r"[\w.]+=", pair) for pair in query.split("&") if pair):
+        raise ConfigError(_MALFORMED)
+    user, _, password = login.partition(":")
+    before = {"user": user, "password": password, "host": hosts, "dbname": database}
+    given = {name: unquote(value) for name, value in before.items() if value}
+    if folder := re.fullmatch(r"(%2[fF][^:,]*):([0-9]+)", hosts):
+        given |= {"host": unquote(folder[1]), "port": folder[2]}
+    pairs = [(_SYNONYMS.get(name.lower(), name.lower()), value) for name, value in parse_qsl(query)]
+    given.update(pairs)
+    if repeated := [value for name, value in pairs if name == "host"]:  # SQLAlchemy lists hosts so
+        given["host"] = ",".join(repeated)
+        if port := re.fullmatch(r"[^,]*:([0-9]+)", hosts):
+            given.setdefault("port", port[1])
+    return given
+
+
+def _take_hosts(given: dict[str, str]) -> tuple[Host, ...]:
+    names, ports = given.pop("host", "").split(","), given.pop("port", "").split(",")
+    if len(ports) not in (1, len(names)):
+        raise ConfigError("port in the PostgreSQL URL must be one number, or one for each host")
+    hosts: list[Host] = []
+    for name, default in zip(names, ports * len(names), strict=False):
+        if (match := _HOST.fullmatch(name)) is None:
+            raise ConfigError(_MALFORMED)
+        port = match[3] or default
+        if port and not (re.fullmatch(r"[0-9]{1,5}", port) and 0 < int(port) < 1 << 16):
+            raise ConfigError("port in the PostgreSQL URL must be a number from 1 to 65535")
+        hosts.append(Host(match[1] or match[2], port))
+    return tuple(hosts)
+
+
+def _take_schemas(given: dict[str, str]) -> tuple[str, ...]:
+    """The search path is never sent at the login, where a pooler would refuse or ignore it."""
+    options = given.pop("options", "")
+    paths = [re.sub(r"\\(.)", r"\1", path) for path in _PATH_OPTION.findall(options)]
+    if rest := _PATH_OPTION.sub("", options).strip():
+        given["options"] = rest
+    path = given.pop("search_path", paths[-1] if paths else "")
+    if _SCHEMA.sub("", path):
+        raise ConfigError("search_path in the PostgreSQL URL must be names of schemas, separated by commas")
+    schemas = tuple(exact.replace('""', '"') or plain.lower() for exact, plain in _SCHEMA.findall(path))
+    if "schema" in given:
+        schemas = (given.pop("schema"),)
+    if any(len(schema.encode()) > NAME_BYTES for schema in schemas):
+        raise ConfigError(f"a schema in the PostgreSQL URL must have at most {NAME_BYTES} bytes")
+    return schemas
+
+
+def _take_tls(given: dict[str, str]) -> bool:
+    """Sets `sslmode`, and returns whether the authorities of this machine are to be used."""
+    if mode := given.get("sslmode", given.pop("ssl", "")):
+        given["sslmode"] = _SSL_FLAGS.get(mode, mode)
+    # asyncpg cannot bind channels. A verified certificate keeps out the same attacker, a man in the middle.
+    bound = given.pop("channel_binding", "") == "require"
+    if not bound and given.get("sslrootcert") != "system":
+        return False
+    if given.get("sslmode") == "disable":
+        name = "channel_binding" if bound else "sslrootcert"
+        raise ConfigError(f"{name} in the PostgreSQL URL needs TLS, but sslmode is disable")
+    given["sslmode"] = "verify-full"
+    system_roots = given.get("sslrootcert", "system") == "system"
+    if system_roots and "sslcrl" in given:
+        raise ConfigError("sslcrl in the PostgreSQL URL needs a file as sslrootcert")
+    return system_roots
