@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from quorate.jepsen_like.history import History, HistoryError, Op, Pair
+from quorate.jepsen_like.losses import excusing, lost_ends
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .entries import Id, entries, id_of, key_of
@@ -40,6 +41,8 @@ def check_effects(
     progress any more; if a key was not read, the verdict is `unknown`. Without `applied`, the effects are notes of
     `f_applied` with a key and {"id": ...}, recorded at the time of each effect.
 
+    `applied` may lack an acknowledged id only if its operation was in progress during a lost end of the log (`losses.py`).
+
     With `in_order`, the operations of one client on one key must take effect in the order in which it invoked them. The
     client is the value's "client", or else the process. (Jepsen's set and total-queue checkers.)
     """
@@ -54,10 +57,17 @@ def check_effects(
     doubts = _unread(pairs.values(), lists, applied is None)
     # With notes, every effect is recorded. So keys without notes had no effects.
     everything = applied is None and bool(lists)
+    losses = [] if applied is None else lost_ends(history)
+    dropped = {
+        id_: f"the loss of {id_!r} in {key_of(pair.invoked)}"
+        for id_, pair in pairs.items()
+        if pair.outcome == "ok" and id_ not in seen and any(loss.may_hold(pair) for loss in losses)
+    }
     problems = [
         problem
         for id_, pair in pairs.items()
-        if (problem := _judged(id_, pair, seen.get(id_), everything or key_of(pair.invoked) in lists))
+        if id_ not in dropped
+        and (problem := _judged(id_, pair, seen.get(id_), everything or key_of(pair.invoked) in lists))
     ]
     problems += [
         f"{found.keys[0]}: {id_!r} was applied{found.told}, but no client requested it"
@@ -73,9 +83,9 @@ def check_effects(
     late = sum(id_ in seen for id_ in by_outcome["info"])
     summary = (
         f"{len(by_outcome['ok']):,} acknowledged, {len(by_outcome['info']):,} unknown of which {late:,} happened, "
-        f"{len(by_outcome['fail']):,} failed"
+        f"{len(by_outcome['fail']):,} failed{excusing(losses, list(dropped.values()))}"
     )
-    return judge("effects", problems, len(by_outcome["ok"]), summary, doubts=doubts)
+    return judge("effects", problems, len(by_outcome["ok"]) - len(dropped), summary, doubts=doubts)
 
 
 def _by_id(pairs: Iterable[Pair]) -> dict[Id, Pair]:

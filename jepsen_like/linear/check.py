@@ -6,21 +6,23 @@
 Each key is searched on its own (an object of keys is linearizable if each key is). The searches run in rounds: each key
 gets a small budget of steps first, and the undecided ones get four times as much in the next round. So one hard key does
 not keep errors in the others from being found. If the steps or the memory run out, the verdict is `unknown`. It is
-`valid` only if every key was decided. Pure.
+`valid` only if every key was decided. If the history has lost ends of the log, see `rollbacks.py`. Pure.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import get_args
 
 from quorate.core import ConfigError
 from quorate.jepsen_like.history import History
+from quorate.jepsen_like.losses import excusing, lost_ends
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .explain import explain
 from .models import ABSENT, Model, Rules
 from .operations import Partitions, find_model, partition
+from .rollbacks import with_rollbacks
 from .search import Search
 
 MAX_STEPS = 2_000_000
@@ -71,7 +73,9 @@ def check_linearizable(
         model = find_model(model, initial=initial)
     elif initial is not ABSENT:
         raise ConfigError("an initial value can only be given with the name of a model")
-    partitions = partition(history, model, rules)
+    partitions = recorded = partition(history, model, rules)
+    if losses := lost_ends(history):
+        partitions, model = with_rollbacks(history, losses, recorded, model)
     searches = {key: Search(operations, model.initial) for key, operations in partitions.operations.items()}
     states = _search(searches, max_steps, max_states)
     explained = [key for key, search in searches.items() if search.outcome == "invalid"][:WINDOWS_LIMIT]
@@ -80,7 +84,9 @@ def check_linearizable(
         for key in explained
     )
     steps = sum(search.steps for search in searches.values())
-    return LinearResult(_verdict(partitions, model, searches, windows, steps), windows, steps, states)
+    verdict = _verdict(recorded, model, searches, windows, steps)
+    excused = excusing(losses, ["only that each key returns to its state before those rows"])
+    return LinearResult(replace(verdict, summary=verdict.summary + excused), windows, steps, states)
 
 
 def _search(searches: Mapping[str | None, Search], max_steps: int, max_states: int) -> int:

@@ -3,12 +3,12 @@
     select("all,-rot") -> the names of all kinds except those of the group `rot`
 
 `ALL_KINDS` is the only list of them. Random plans, `describe` and `quorate jepsen faults` use it. `nemesis.py` has an
-injector for each of the simulation's `KINDS`, and a test runs them all.
+injector for each of the simulation's `SIM_KINDS`, and a test runs them all.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from quorate.core import QuorateError
 
@@ -465,6 +465,89 @@ _OTHERS = (
 )
 
 
+def _database(name: str, doc: str, says: str = "", takes: Takes = "none", **more: Any) -> Kind:
+    more = {"longest": 1.5 if takes == "none" else 3.0, "min_nodes": 2 if takes == "side" else 1} | more
+    return Kind(f"{DATABASE}-{name}", DATABASE, doc, says or doc, takes, **more)
+
+
+DATABASE = "database"
+LOSSY = ("database-failover", "database-failover-cut")
+"""The kinds that lose acknowledged writes."""
+_DELAY = "the most seconds that are added to each way"
+_LAG = "seconds by which the standby lags"
+
+_DATABASE = (
+    _database("away", "the database refuses all nodes"),
+    _database("refusing", "the database refuses some nodes", "the database refuses {nodes}", "side"),
+    _database("silent", "the database responds to no node"),
+    _database("cut", "some nodes cannot reach the database", "{nodes} cut off from the database", "side"),
+    _database(
+        "cut-leader",
+        "the leader cannot reach the database",
+        "the leader (or {nodes} if there is none) cut off from the database",
+        "one",
+    ),
+    _database(
+        "slow",
+        "statements and their replies take longer, and overtake each other",
+        "each way to and from the database takes up to {amount:.3f} s longer",
+        amounts=(0.02, 0.6),
+        amount_is=_DELAY,
+        longest=3.0,
+    ),
+    _database(
+        "slow-one",
+        "the statements of one node and their replies take longer",
+        "each way between {nodes} and the database takes up to {amount:.3f} s longer",
+        "one",
+        amounts=(0.05, 2.0),
+        amount_is=_DELAY,
+    ),
+    _database(
+        "lost-reply",
+        "statements have their effect, but their connections break before the reply",
+        "{amount:.0%} of the database's replies lost",
+        amounts=(0.05, 0.8),
+        amount_is="the share of the replies",
+        longest=3.0,
+    ),
+    _database(
+        "late",
+        "some statements have their effect late, even if they have failed or were cancelled",
+        "some statements have their effect after {amount:.2f} s",
+        amounts=(0.2, 8.0),
+        amount_is="seconds until the effect",
+    ),
+    _database("read-only", "the database refuses all writes"),
+    _database("full", "the database refuses all writes but deletions"),
+    _database("restart", "the database restarts, and loses nothing", longest=0.6),
+    _database(
+        "restart-cut",
+        "the database restarts, and some nodes cannot reach it afterwards",
+        "the database restarts; {nodes} cut off from it",
+        "side",
+        shortest=0.5,
+    ),
+    _database(
+        "failover",
+        "a standby that lacks the end of the log replaces the database",
+        "a standby that lags by {amount:.2f} s replaces the database",
+        amounts=(0.1, 8.0),
+        amount_is=_LAG,
+        longest=0.6,
+    ),
+    _database(
+        "failover-cut",
+        "a standby that lacks the end of the log replaces the database, and some nodes cannot reach it",
+        "a standby that lags by {amount:.2f} s replaces the database; {nodes} cut off from it",
+        "side",
+        amounts=(0.1, 8.0),
+        amount_is=_LAG,
+        shortest=0.5,
+    ),
+)
+
+
 def _damage(name: str, what: str) -> Kind:
     doc = f"a minority of the nodes is killed, and {what} on each; the others repair them"
     says = f"{{nodes}} killed, and {what}"
@@ -519,11 +602,13 @@ KINDS: dict[str, Kind] = {
 GROUPS: tuple[str, ...] = tuple(dict.fromkeys(kind.group for kind in KINDS.values()))
 """The groups, in display order. No kind has the name of a group."""
 
+SIM_KINDS: dict[str, Kind] = KINDS | {kind.name: kind for kind in _DATABASE}
+"""`KINDS`, with those that need the store "sql"."""
 
 ALL_KINDS: dict[str, Kind] = {
     kind.name: kind
-    for group in dict.fromkeys([*GROUPS, *(kind.group for kind in _REAL)])
-    for kind in (*KINDS.values(), *_REAL)
+    for group in dict.fromkeys([*GROUPS, *(kind.group for kind in _REAL), DATABASE])
+    for kind in (*SIM_KINDS.values(), *_REAL)
     if kind.group == group
 }
 """The same, with those that only real runs have."""
@@ -556,6 +641,8 @@ def select(words: str | Iterable[str], among: Mapping[str, Kind] = KINDS) -> tup
 def _named(word: str, among: Mapping[str, Kind]) -> Sequence[str]:
     if named := [kind.name for kind in among.values() if word in ("all", kind.group, kind.name)]:
         return named
+    if any(word in (kind.group, kind.name) for kind in _DATABASE):
+        raise PlanError(f"the fault {word!r} needs the store in a database: use --store sql, or store='sql'")
     if any(word in (kind.group, kind.name) for kind in ALL_KINDS.values()):
         raise PlanError(f"the simulation has no fault {word!r}: use `quorate jepsen run`")
     groups = dict.fromkeys(kind.group for kind in among.values())

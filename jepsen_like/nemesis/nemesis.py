@@ -18,7 +18,6 @@ broken any more, except for nodes with a corrupted disk, which are at most a min
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from quorate.core import QuorateError, sleep
 from quorate.jepsen_like.history import History
@@ -28,6 +27,7 @@ from quorate.jepsen_like.simulation import Simulation
 from .fault import Fault
 from .injectors.clocks import Rate, WallClock
 from .injectors.context import FaultContext, Inapplicable
+from .injectors.database import TROUBLES, DatabaseTrouble, NewServer
 from .injectors.disks import BrokenDisk, SlowDisk
 from .injectors.hostile import Hostile
 from .injectors.injector import LOOK_S, FaultInjector
@@ -43,7 +43,7 @@ from .injectors.processes import (
     StopWhileSyncing,
 )
 from .injectors.voters import DemotedVoter, RemovedVoter, ReplacedVoter
-from .kinds import KINDS, select
+from .kinds import DATABASE, KINDS, SIM_KINDS, select
 
 PATIENCE_S = 10.0
 HEAL_S = 60.0
@@ -90,13 +90,12 @@ class Nemesis:
     ) -> None:
         self.plan = tuple(plan)
         for fault in self.plan:
-            select([fault.kind])  # rejects the kinds of real runs
+            select([fault.kind], SIM_KINDS if sim.has_database else KINDS)  # rejects all other kinds
         self.skipped: list[Skipped] = []
         self._sim = sim
-        self._history = history
         self._patience_s = patience_s
         self._heal_s = heal_s
-        self._context = FaultContext(sim)
+        self._context = FaultContext(sim, history)
         self._records: list[FaultRecord] = []
         self._under_way: dict[FaultInjector, None] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -160,7 +159,7 @@ class Nemesis:
             disk.set_capacity(None)
             disk.latency_s = self._sync_latency_s[name]
             self._context.revive(name)
-        self._note("healed", {"lost": sorted(self.lost)})
+        self._context.note("healed", {"lost": sorted(self.lost)})
         await self._all_ready()
 
     async def _all_ready(self) -> None:
@@ -182,7 +181,7 @@ class Nemesis:
         self._under_way[injector] = None
         injector.inject()
         try:
-            self._note("fault", {"kind": fault.kind, "nodes": list(injector.nodes)})
+            self._context.note("fault", {"kind": fault.kind, "nodes": list(injector.nodes)})
             await self._last(injector, fault.for_s)
         finally:
             injector.observe()
@@ -207,17 +206,13 @@ class Nemesis:
             self.skipped.append(Skipped(injector.fault, "there was no activity that it could have disturbed"))
             return
         self._records.append(self._record(injector, round(self._sim.now * _NS)))
-        self._note("fault over", {"kind": injector.fault.kind, "nodes": list(injector.nodes)})
+        self._context.note("fault over", {"kind": injector.fault.kind, "nodes": list(injector.nodes)})
 
     def _record(self, injector: FaultInjector, until_ns: int | None) -> FaultRecord:
         from_ns = round(injector.began_s * _NS)
         return FaultRecord(
             injector.fault.kind, injector.nodes, from_ns, until_ns, injector.evidence, injector.detail
         )
-
-    def _note(self, f: str, value: dict[str, Any]) -> None:
-        if self._history is not None:
-            self._history.note(self._sim.now, "nemesis", f, None, value, type_="info")
 
 
 def make_injector(context: FaultContext, fault: Fault) -> FaultInjector:
@@ -238,6 +233,7 @@ def _table() -> dict[str, type[FaultInjector]]:
         "voter": ReplacedVoter,
         "cpu": SlowProcessor,
         "peer": Hostile,
+        DATABASE: NewServer,
     }
     by_name: dict[str, type[FaultInjector]] = {
         "partition-swizzle": Swizzle,
@@ -263,8 +259,9 @@ def _table() -> dict[str, type[FaultInjector]]:
         "disk-stall": SlowDisk,
         "disk-hang": SlowDisk,
         "disk-hang-leader": SlowDisk,
+        **dict.fromkeys(TROUBLES, DatabaseTrouble),
     }
-    return {name: by_name.get(name) or by_group[kind.group] for name, kind in KINDS.items()}
+    return {name: by_name.get(name) or by_group[kind.group] for name, kind in SIM_KINDS.items()}
 
 
 _INJECTORS = _table()

@@ -18,7 +18,7 @@ from quorate.consensus import Timing
 from quorate.jepsen_like.simulation import Stream
 
 from .fault import Fault, Plan
-from .kinds import KINDS, Kind, PlanError, select
+from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
 
 MOST_FAULTS = 300
 """The largest number of faults in a plan."""
@@ -27,6 +27,8 @@ LEAST_FAULTS = 4
 ROT = "rot"
 NOT_ALONE = {"partition-halves", "pause-all", "voter-removed"}
 """A plan with only these kinds may prove little: the cluster serves no client until the end, or no voter can be spared."""
+DATABASE_CHANCE = 0.7
+"""That a plan gets faults of the database, if it has not drawn them. Those of the network do not touch that store."""
 SHORTEST_S = 0.05
 """The shortest duration of a fault in a plan."""
 
@@ -56,13 +58,15 @@ class Swarm:
         `lifetime_s` is the lifetime of a session. Rot is never the only group if others are possible, because there may
         be no data yet to corrupt. Neither are kinds of `NOT_ALONE` the only ones.
         """
-        groups = list(dict.fromkeys(KINDS[kind].group for kind in kinds))
+        groups = list(dict.fromkeys(SIM_KINDS[kind].group for kind in kinds))
         chosen: list[str] = []
         subset = _subset(rng, groups)
         if subset == [ROT] and len(groups) > 1:
             subset.append(rng.choice([group for group in groups if group != ROT]))
+        if DATABASE in groups and DATABASE not in subset and rng.chance(DATABASE_CHANCE):
+            subset.append(DATABASE)
         for group in subset:
-            chosen += _subset(rng, [kind for kind in kinds if KINDS[kind].group == group])
+            chosen += _subset(rng, [kind for kind in kinds if SIM_KINDS[kind].group == group])
         if NOT_ALONE.issuperset(chosen) and not NOT_ALONE.issuperset(kinds):
             chosen.append(rng.choice([kind for kind in kinds if kind not in NOT_ALONE]))
         return cls(
@@ -81,17 +85,22 @@ def plan(
     time_s: float,
     timing: Timing | None = None,
     calm_s: float | None = None,
+    database: bool = False,
 ) -> Plan:
     """Return a random plan for a run of `time_s` seconds, with no faults in the last `calm_s` of them.
 
     `kinds` is passed to `select`; kinds that need a larger cluster are left out. `timing` (default: `Timing.lan()`)
     scales durations with the lifetime of sessions, and its `drift` limits the rates of clocks. The default of `calm_s`
     is two session lifetimes, but at most a quarter of the time. The plan has at least one fault. Raises `PlanError` if
-    no kind remains, or if there is no time for a fault.
+    no kind remains, or if there is no time for a fault. With `database`, the kinds of that group exist too.
     """
     timing = timing or Timing.lan()
     lifetime_s = timing.session_ttl_s
-    usable = [kind for kind in select(kinds) if KINDS[kind].min_nodes <= len(nodes)]
+    usable = [
+        kind
+        for kind in select(kinds, SIM_KINDS if database else KINDS)
+        if SIM_KINDS[kind].min_nodes <= len(nodes)
+    ]
     if not usable:
         raise PlanError(f"all of these kinds of fault need more than {len(nodes)} node(s)")
     if calm_s is None:
@@ -118,14 +127,14 @@ def _fill(
             continue
         if end_s - at_s < SHORTEST_S:
             break
-        kind = KINDS[rng.choice(swarm.kinds)]
+        kind = SIM_KINDS[rng.choice(swarm.kinds)]
         if kind.group == ROT:
             rotten += 1
         if rotten > minority(len(nodes)) and kind.group == ROT:
-            rest = [name for name in swarm.kinds if KINDS[name].group != ROT]
+            rest = [name for name in swarm.kinds if SIM_KINDS[name].group != ROT]
             if not rest:
                 break
-            kind = KINDS[rng.choice(rest)]
+            kind = SIM_KINDS[rng.choice(rest)]
         longest_s = min(kind.longest * swarm.stretch * timing.session_ttl_s, end_s - at_s)
         shortest_s = min(max(SHORTEST_S, kind.shortest * timing.session_ttl_s), longest_s)
         fault = draw_fault(rng, kind, nodes, timing, at_s, _skewed(rng, shortest_s, longest_s))

@@ -192,6 +192,9 @@ class Run(Generic[B_co]):
             "events": stats.events,
             "connections": stats.connections,
         }
+        if sim.has_database:
+            self._figures["statements"] = sim.database.statements
+            self._figures["trimmed_rows"] = min(sim.database.tables.log, default=1) - 1
         if watchdogs is not None:
             self._figures["testimonies"] = watchdogs.closed
         if sim.trace.lines is not None:

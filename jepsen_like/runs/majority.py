@@ -10,6 +10,8 @@ The rule, with `bound_s` of ten election timeouts and three session lifetimes:
 A node is touched while a fault that names it is in progress, and whenever the voters have changed. A fault of a link names both ends, so untouched nodes can always
 reach each other. Clock faults do not count, since they stay within what the library tolerates. If no majority is untouched for
 so long, the rule does not apply.
+
+With the store in a database, the rule applies to each untouched node, and faults between nodes touch none.
 """
 
 import asyncio
@@ -17,12 +19,14 @@ from collections.abc import Collection
 
 from quorate.consensus import Put, Timing
 from quorate.core import QuorateError, sleep
-from quorate.jepsen_like.nemesis import KINDS, Nemesis
+from quorate.jepsen_like.nemesis import Nemesis
+from quorate.jepsen_like.nemesis.kinds import SIM_KINDS
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 
 LOOK_S = 0.1
 NO_FAULT = ("clock",)  # groups whose faults leave a node healthy
+NO_FAULT_IN_SQL = (*NO_FAULT, "partition", "link")
 
 
 class MajorityProbe:
@@ -67,7 +71,7 @@ class MajorityProbe:
         touched = {
             name
             for injury in self._nemesis.under_way
-            if KINDS[injury.fault.kind].group not in NO_FAULT
+            if SIM_KINDS[injury.fault.kind].group not in (NO_FAULT_IN_SQL if sim.has_database else NO_FAULT)
             for name in injury.nodes
         }
         for name in sim.names:
@@ -95,7 +99,7 @@ class MajorityProbe:
         since_s = self._sim.now - for_s
         names = [name for name in self._sim.names if self._touched_s[name] <= since_s]
         voters = self._voters
-        return names if 2 * sum(name in voters for name in names) > len(voters) else ()
+        return names if not voters or 2 * sum(name in voters for name in names) > len(voters) else ()
 
     async def _ask(self, name: str) -> None:
         """Let a node write, then check which nodes have sessions."""

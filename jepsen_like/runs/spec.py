@@ -15,7 +15,9 @@ from quorate.cluster_store import REPLICATED, require_packages
 from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError, QuorateError
 from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
+from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
 from quorate.jepsen_like.simulation import Stream
+from quorate.jepsen_like.simulation.simulation import SQL
 from quorate.jepsen_like.workloads import PlannedOp, find_workload
 from quorate.presets import Preset, times_of
 
@@ -23,6 +25,15 @@ RATE = 10.0
 TIME_S = 20.0
 AFTER_S = 4.0  # how long clients go on after the heal
 SNAPSHOTS = (4_000, 64_000, 16 << 20)
+SQL_SNAPSHOTS = (1_000, 4_000, 32_000)  # so that nearly every run compacts its log
+NEED_KEEPERS = (
+    "disk",
+    "rot",
+    "directory",
+    "link-deaf",
+    "crash-all-syncing",
+    "crash-all-syncing-out-of-order",
+)
 
 Order = Literal["fifo", "seeded"]
 
@@ -34,7 +45,8 @@ class RunSpec:
     `faults` selects kinds of faults (see `nemesis.select`; "none" for none). For `time_s` seconds, faults are injected and
     clients work. The last `members` of the nodes keep no log, and the last `spares` of the others have no vote at first.
     Without spares, there are no faults of the group `voter`. `rate` is the number of operations that all clients together
-    begin per second. `store` is raft or pysyncobj. PySyncObj cannot replace a voter, so no data directory is lost then.
+    begin per second. `store` is raft, pysyncobj or sql. PySyncObj cannot replace a voter, so no data directory is lost then.
+    With sql, faults of the database replace those of disks.
     With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults: see `drive`.
     """
 
@@ -64,12 +76,12 @@ class RunSpec:
             raise ConfigError(
                 f"a run needs at least one voter, not {self.nodes} nodes with {self.members} members and {self.spares} spares"
             )
-        if self.store not in REPLICATED:
+        if self.store not in (*REPLICATED, SQL):
             raise ConfigError(
-                f"the store of a simulation must be raft or pysyncobj, not {without_password(self.store)}"
+                f"the store of a simulation must be raft, pysyncobj or sql, not {without_password(self.store)}"
             )
         require_packages(self.store)
-        if self.spares and not REPLICATED[self.store].changes_voters:
+        if self.spares and (self.store == SQL or not REPLICATED[self.store].changes_voters):
             raise ConfigError(f"{self.store} cannot change who votes, so a run with it has no spares")
         if self.time_s <= 0 or self.rate <= 0:
             raise ConfigError(f"time and rate must be greater than 0, not {self.time_s} and {self.rate}")
@@ -82,12 +94,14 @@ class RunSpec:
         """Return the spec with everything filled in that follows from the seed."""
         knobs = Stream(self.seed, "knobs")
         order: Order = "seeded" if knobs.chance(0.5) else "fifo"
-        snapshot_after_bytes = knobs.choice(SNAPSHOTS)
+        snapshot_after_bytes = knobs.choice(SQL_SNAPSHOTS if self.store == SQL else SNAPSHOTS)
         workload = find_workload(self.workload)
         untouched = (*workload.fatal, *workload.untouched)
         return replace(
             self,
-            plan=self.random_faults(untouched) if self.plan is None else self.plan,
+            plan=self.random_faults(untouched, lossy=workload.excuses_losses)
+            if self.plan is None
+            else self.plan,
             operations=self._planned_operations() if self.operations is None else self.operations,
             order=order if self.order is None else self.order,
             snapshot_after_bytes=(
@@ -160,25 +174,34 @@ class RunSpec:
         except (ValueError, TypeError, QuorateError) as error:
             raise ConfigError(f"this is not a saved run:  {error}") from error
 
-    def random_faults(self, untouched: Sequence[str] = ()) -> tuple[Fault, ...]:
-        """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`."""
+    def random_faults(self, untouched: Sequence[str] = (), *, lossy: bool = False) -> tuple[Fault, ...]:
+        """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`.
+
+        Without `lossy`, a kind that loses acknowledged writes must be selected by its own name.
+        """
         if self.faults == "none":
             return ()
         if not self.spares:
             untouched = (*untouched, "voter")
         if self.store == "pysyncobj":
             untouched = (*untouched, "directory")
-        kinds = [kind for kind in select(self.faults) if not {kind, KINDS[kind].group} & set(untouched)]
+        among, hint = KINDS, "those of the group `voter` need --spares"
+        if self.store == SQL:
+            among, hint = SIM_KINDS, "with --store sql, no node votes or keeps the log"
+            named = [word.strip() for word in self.faults.split(",")]
+            untouched = (*untouched, *NEED_KEEPERS, *(kind for kind in LOSSY if not (lossy or kind in named)))
+        kinds = [
+            kind for kind in select(self.faults, among) if not {kind, among[kind].group} & set(untouched)
+        ]
         if not kinds:
-            raise PlanError(
-                f"the faults {self.faults!r} have no effect here; those of the group `voter` need --spares"
-            )
+            raise PlanError(f"the faults {self.faults!r} have no effect here; {hint}")
         return plan(
             Stream(self.seed, f"plan {self.attempt}" if self.attempt else "plan"),
             nodes=self.names,
             kinds=kinds,
             time_s=self.time_s,
             timing=times_of(Preset(self.preset)).timing,
+            database=self.store == SQL,
         )
 
     def _planned_operations(self) -> tuple[PlannedOp, ...]:

@@ -1,7 +1,8 @@
 """Whole clusters in one process, on simulated time, from one seed: see `simulation.py`.
 
 `loop.py` is the event loop. `network.py`, `links.py` and `stream.py` are the network, `disk.py` the disks and
-`clock.py` the clocks. `tape.py` makes every random choice. `guard.py` forbids what is not simulated. `trace.py`
+`clock.py` the clocks. `database.py` and `tables.py` are the database of the store "sql".
+`tape.py` makes every random choice. `guard.py` forbids what is not simulated. `trace.py`
 computes a hash of a run, to compare it with others.
 """
 

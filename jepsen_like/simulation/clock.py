@@ -5,6 +5,7 @@ global simulated time, which all nodes share. The loop's `time()`, which users' 
 """
 
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any
 
 from quorate.core import Timer
@@ -51,10 +52,14 @@ class SimClock:
 
 
 class WorldClock:
-    """Global simulated time, for tests and workloads. Faults do not affect it."""
+    """Global simulated time, for tests and workloads. Faults do not affect it.
 
-    def __init__(self, loop: SimLoop) -> None:
+    A timer belongs to the process that sets it, or to that of `context`.
+    """
+
+    def __init__(self, loop: SimLoop, context: Context | None = None) -> None:
         self._loop = loop
+        self._context = context
 
     def monotonic(self) -> float:
         return self._loop.now
@@ -63,4 +68,4 @@ class WorldClock:
         return EPOCH_S + self._loop.now
 
     def call_later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> Timer:
-        return self._loop.call_at_world(self._loop.now + max(0.0, delay_s), callback, args, None)
+        return self._loop.call_at_world(self._loop.now + max(0.0, delay_s), callback, args, self._context)

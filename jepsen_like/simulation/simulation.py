@@ -15,6 +15,7 @@ from quorate.presets import Preset
 
 from .clock import SimClock, WorldClock
 from .costs import charged
+from .database import DatabaseServer, Trouble
 from .errors import NodeDied, NodeIsDown, SimulationError, described
 from .guard import guarded
 from .hosts import Boot, EventKind, Host, Machine, SimEvent, SimNode, SimStats
@@ -33,6 +34,8 @@ PORT = 9000
 COOKIE = "the cookie of a simulated cluster"
 SYNC_S = 0.0003
 LIMIT_S = 3600.0
+SQL = "sql"  # the store in a simulated database
+DATABASE_LATENCIES_S = (0.0002, 0.001, 0.005)
 
 
 def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | None = LIMIT_S) -> T:
@@ -92,6 +95,9 @@ class Simulation:
     keeps the lines of the trace (`sim.trace.lines`), `record` the random draws (`sim.tape.draws`). With `start=False`,
     no node runs until `restart`.
 
+    With `store="sql"`, the log is in `sim.database`, and no node keeps it. The seed decides the database's latency, whether
+    it notifies, and whether the first node has a disk.
+
     Leaving the block ends the simulation without closing the nodes. Raises `ConfigError` outside of `simulate`.
     """
 
@@ -119,6 +125,11 @@ class Simulation:
         self.seed = seed
         if min(members, spares) < 0 or members + spares >= len(names):
             raise ConfigError(f"{members} members and {spares} spares leave no voter")
+        self.has_database = store == SQL
+        if self.has_database:
+            if spares:
+                raise ConfigError("the store in a database has no voters, so it has no spares")
+            members = len(names)
         self.names: tuple[str, ...] = names
         self.keepers: tuple[str, ...] = names[: len(names) - members]  # with a data directory
         self._voters = self.founders = self.keepers[: len(self.keepers) - spares]
@@ -136,6 +147,7 @@ class Simulation:
         self._own_settings: dict[str, dict[str, Any]] = {name: {} for name in names}
         self._order = order
         self._start = start
+        self._isolations: list[Trouble] = []
         self._callbacks: list[Callable[[SimEvent], object]] = []
 
     async def __aenter__(self) -> Self:
@@ -149,6 +161,9 @@ class Simulation:
         self.network = SimNetwork(loop, self.tape.stream("network"), self.trace)
         loop.connector = self.network
         self._disks = self.tape.stream("disk")
+        self._with_disk = self.keepers
+        if self.has_database:
+            self._make_database()
         self._machines: dict[str, Machine] = {}
         for name in self.names:
             disk = SimDisk(name, clock=self.clock)
@@ -170,6 +185,13 @@ class Simulation:
                 self.network.kill(machine.host)
         self.loop.connector = None
         self.loop.shuffler = None
+
+    @property
+    def database(self) -> DatabaseServer:
+        """The database, with its faults. Raises `ConfigError` unless the store is "sql"."""
+        if not self.has_database:
+            raise ConfigError('this simulation has no database: use store="sql"')
+        return self._database
 
     # -- time ----------------------------------------------------------------------------------------------
 
@@ -321,7 +343,7 @@ class Simulation:
             network=HostNetwork(self.network, machine.host, group),
             clock=clock,
             entropy=self.tape.stream(f"node/{name}/{machine.boots}"),
-            disk=machine.disk if name in self.keepers else None,
+            disk=machine.disk if name in self._with_disk else None,
         )
         node = group.context.run(self._make_node, group, name, runtime)
         boot = machine.boot = Boot(machine.boots, group, clock, node)
@@ -474,7 +496,9 @@ class Simulation:
             link.changed()
 
     def isolate(self, name: str) -> None:
-        """Cut a node off from all others."""
+        """Cut a node off from all others, and from the database until `heal`."""
+        if self.has_database:
+            self._isolations.append(self.database.trouble("silent", nodes=[name]))
         for other in self.names:
             if other != name:
                 self.cut(name, other)
@@ -482,6 +506,8 @@ class Simulation:
     def heal(self) -> None:
         """Undo all cuts and holds. Delays, bandwidths and slow readers stay."""
         self.trace.event(self.now, "heal")
+        while self._isolations:
+            self._isolations.pop().end()
         for link in self.network.links():
             link.cuts = link.holds = 0
             link.changed()
@@ -520,10 +546,24 @@ class Simulation:
 
     # -- inside --------------------------------------------------------------------------------------------
 
+    def _make_database(self) -> None:
+        stream = self.tape.stream("database")
+        self._database = DatabaseServer(
+            WorldClock(self.loop, self.network.world),
+            stream,
+            latency_s=stream.choice(DATABASE_LATENCIES_S),
+            notifies=stream.chance(0.5),
+        )
+        if stream.chance(0.3):
+            self._database.tables.read_rows = self._database.tables.trim_rows = 16
+        if stream.chance(0.3):
+            self._with_disk = self.names[:1]
+
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
         founders = [self.full(each) for each in self.founders]
         cluster = {"voters": len(founders) if self.voters_change else founders, "cluster": founders}
-        settings = cluster | self._settings | self._own_settings[name]
+        store = {"store": self.database.connect(name, runtime.clock)} if self.has_database else cluster
+        settings = self._settings | store | self._own_settings[name]
         return SimNode(group, self.full(name), cookie=COOKIE, runtime=runtime, **settings)
 
     async def _run(self, machine: Machine, boot: Boot) -> None:
@@ -565,6 +605,8 @@ class Simulation:
         boot, machine.boot = machine.boot, None
         assert boot is not None
         self.loop.end(boot.group)
+        if self.has_database:
+            self.database.disconnect(machine.name)
         machine.held += boot.group.held_count
         machine.computed_s += boot.group.computed_s
         machine.longest_turn_s = max(machine.longest_turn_s, boot.group.longest_s)

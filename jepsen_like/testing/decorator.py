@@ -46,6 +46,7 @@ def sim_test(
     members: int = ...,
     spares: int = ...,
     preset: str = ...,
+    store: str = ...,
     goals: Collection[str] | None = ...,
     shrink_s: float = ...,
 ) -> Callable[[Body], Callable[..., None]]: ...
@@ -63,6 +64,7 @@ def sim_test(
     members: int = 0,
     spares: int = 0,
     preset: str = "lan",
+    store: str = "raft",
     goals: Collection[str] | None = None,
     shrink_s: float = 10.0,
 ) -> Callable[..., object]:
@@ -72,7 +74,7 @@ def sim_test(
     pytest's fixtures, which all seeds share. It fails by raising, or by returning verdicts that are not valid.
 
     `faults` selects kinds of random faults ("partition,kill" or a list of these; "none"), or lists the faults. They are injected during the
-    first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares` and `preset` are those of
+    first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares`, `preset` and `store` are those of
     `Simulation`. All goals in the test and the exports must be reached by some seed, or only those that `goals` names.
 
     The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
@@ -81,7 +83,7 @@ def sim_test(
     own_seeds = tuple(range(1, seeds + 1) if isinstance(seeds, int) else seeds)
     if not own_seeds:
         raise ConfigError("a sim_test needs at least one seed")
-    spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset)
+    spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset, store=store)
     require_list("exports", exports)
     if goals is not None:
         require_list("goals", goals)

@@ -71,6 +71,8 @@ class Workload(ABC):
     exports: tuple[Any, ...] = ()
     fatal: ClassVar[tuple[str, ...]] = ()
     untouched: ClassVar[tuple[str, ...]] = ()
+    excuses_losses: ClassVar[bool] = False
+    """Whether `check` allows for a lost end of the log (`losses.py`). Only then does "all" simulate that fault."""
     simulated_only: ClassVar[bool] = False
     real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True

@@ -5,12 +5,13 @@ What must hold in addition: a job with `missed="all"` runs to its end at least o
 """
 
 import asyncio
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import ClassVar
 
 from quorate.core import Ref, reentrant
+from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.losses import LostEnd, excusing, lost_ends
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
@@ -92,15 +93,49 @@ class JobsWorkload(SingletonsWorkload):
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         verdicts, windows = super().check(context)
-        fired = Counter((op.f, op.key, op.value) for op in context.history if op.f.endswith(" once"))
-        problems = [
-            f"{key}: the job that may not be repeated began {count} times for the time {at}"
-            for (job, key, at), count in fired.items()
-            if job == "at most once" and count > 1
-        ]
-        for key in self._kinds:
-            times = [at for job, name, at in fired if (job, name) == ("at least once", key)]
-            missed = set(range(times[0], max(times), PERIOD_S)) - set(times) if times else ()
-            problems += [f"{key}: the job has left out the time {at}" for at in sorted(missed)]
-        summary = f"{fired.total():,} runs of jobs, none left out or repeated against its settings"
-        return [*verdicts, judge("jobs", problems, fired.total(), summary)], windows
+        return [*verdicts, check_jobs(context.history)], windows
+
+
+def check_jobs(history: History) -> Verdict:
+    """Check that no time of a job was left out or repeated, unless the database has lost the record that prevents it."""
+    losses = lost_ends(history)
+    problems: list[str] = []
+    excused: list[str] = []
+    owned: dict[tuple[str | None, int], Op] = {}  # the first effect under each fence
+    began: dict[str | None, Op] = {}  # the same, of each ledger's present owner
+    last: dict[tuple[str | None, int], tuple[Op, Op]] = {}  # by ledger and time: `began`, and the run
+    for op in history:
+        if op.f == "effect":
+            began[op.key] = owned.setdefault((op.key, op.value["fence"]), op)
+        elif op.f == "at most once":
+            if (earlier := last.get((op.key, op.value))) is not None:
+                if any(loss.overlaps(*earlier) and loss.note.index < op.index for loss in losses):
+                    excused.append(f"a second run for {op.value} in {op.key}")
+                else:
+                    problems.append(
+                        f"{op.key}: the job that may not be repeated began again for the time {op.value}"
+                    )
+            last[op.key, op.value] = began.get(op.key, op), op
+    ended = history.notes("at least once")
+    for key in dict.fromkeys(op.key for op in ended):
+        runs = [op for op in ended if op.key == key]
+        first = _first_kept(runs, losses)
+        times = {op.value for op in runs}
+        for at in sorted(set(range(runs[0].value, max(times), PERIOD_S)) - times):
+            if at < first.value:
+                excused.append(f"no run for {at} in {key}")
+            else:
+                problems.append(f"{key}: the job has left out the time {at}")
+    total = len(ended) + len(history.notes("at most once"))
+    summary = f"{total:,} runs of jobs, none left out or repeated against its settings"
+    return judge("jobs", problems, total, summary + excusing(losses, excused))
+
+
+def _first_kept(runs: Sequence[Op], losses: Sequence[LostEnd]) -> Op:
+    """Return the run with which a job began for good. If the database loses all its records, it begins anew."""
+    first = runs[0]
+    for loss in losses:
+        until_s = loss.note.time_s + 2 * WORK_S  # a run that has begun can end after the failover
+        if loss.since_s <= first.time_s <= until_s:
+            first = next((op for op in runs if op.time_s > until_s), first)
+    return first

@@ -45,6 +45,7 @@ class MemoryWorkload(SingletonsWorkload):
     name = "memory"
     doc = "calls and moves of singletons that keep large states only in memory"
     fatal = ("kill", "crash", "disk", "rot", "directory", "voter-removed", "restart")
+    excuses_losses = False
     ledger = Notebook
     keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
 

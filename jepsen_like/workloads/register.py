@@ -42,6 +42,7 @@ class RegisterWorkload(Workload):
     name = "register"
     doc = "reads, writes and compare-and-sets of keys in the store"
     leaves = "planned keys"
+    excuses_losses = True
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         writes = itertools.count(VALUES)

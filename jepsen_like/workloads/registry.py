@@ -79,6 +79,7 @@ class RegistryWorkload(Workload):
     name = "registry"
     doc = "registrations and lookups of names, whose owners and nodes die"
     leaves = "planned keys"
+    excuses_losses = True
 
     def __init__(self) -> None:
         self._seats: dict[str, Seat] = {}

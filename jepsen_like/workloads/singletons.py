@@ -127,6 +127,7 @@ class SingletonsWorkload(Workload):
 
     name = "singletons"
     doc = "calls and moves of singletons with checkpoints; their effects are counted"
+    excuses_losses = True
     ledger: ClassVar[type[Ledger]] = Ledger
     keys: ClassVar[tuple[str, ...]] = KEYS  # of the ledgers of that class
     others: ClassVar[Mapping[str, type[Ledger]]] = {

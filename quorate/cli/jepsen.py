@@ -115,7 +115,10 @@ def sim(
         bool, typer.Option("--watchdog", help="Give each node a watchdog, which reports that it was killed.")
     ] = False,
     store: Annotated[
-        str, typer.Option(help="What keeps the log: raft or pysyncobj.", metavar="ENGINE")
+        str,
+        typer.Option(
+            help="What keeps the log: raft, pysyncobj, or sql (a simulated database).", metavar="ENGINE"
+        ),
     ] = "raft",
     seeds: Annotated[
         str, typer.Option(help="The seeds to run: 7, 1..200 or 1,5,9..12.", metavar="SEEDS")
@@ -346,13 +349,13 @@ def list_faults(
     json: JsonOption = False,
 ) -> None:
     """List the kinds of faults for `--faults`, by group, and whether `sim` and `run` have them."""
-    from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, KINDS
+    from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, SIM_KINDS
     from quorate.jepsen_like.real.faults import WAYS
 
     from .output import print_json, print_rows
 
     found = [
-        (kind, [command for command, kinds in (("sim", KINDS), ("run", WAYS)) if name in kinds])
+        (kind, [command for command, kinds in (("sim", SIM_KINDS), ("run", WAYS)) if name in kinds])
         for name, kind in ALL_KINDS.items()
     ]
     if json:

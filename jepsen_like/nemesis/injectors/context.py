@@ -10,7 +10,9 @@ heals itself only if a majority answers in time, so it counts as damaged for the
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
+from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis.planning import minority
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 
@@ -27,8 +29,9 @@ class Inapplicable(Exception):
 class FaultContext:
     """The shared state of one nemesis. An `owner` is the injector that changed something and must undo it."""
 
-    def __init__(self, sim: Simulation) -> None:
+    def __init__(self, sim: Simulation, history: History | None = None) -> None:
         self.sim = sim
+        self._history = history
         self.rotten: set[str] = set()
         """Nodes whose disk was corrupted."""
         self.lost: set[str] = set()
@@ -45,6 +48,11 @@ class FaultContext:
         self._shapes: dict[Link, list[tuple[object, float, float | None]]] = {}
         self._unshaped: dict[Link, tuple[float, float, float | None]] = {}
         sim.on_event(self._happened)
+
+    def note(self, f: str, value: dict[str, Any]) -> None:
+        """Record an action of the nemesis, if there is a history."""
+        if self._history is not None:
+            self._history.note(self.sim.now, "nemesis", f, None, value, type_="info")
 
     # -- choosing ------------------------------------------------------------------------------------------
 

@@ -63,10 +63,14 @@ class FaultInjector:
             and self.awake(b)
             and not self.sim.link(a, b).blocked
             and not self.sim.link(b, a).blocked
+            and (not self.sim.has_database or self.connected(a, b))  # that store needs no links
             for a in self.nodes
             for b in self.sim.names
             if a != b
         )
+
+    def connected(self, a: str, b: str) -> bool:
+        return any(end.other.host is self.sim.host(b) for end in self.sim.host(a).ends)
 
     def awake(self, name: str) -> bool:
         """Whether a node runs and is not paused."""

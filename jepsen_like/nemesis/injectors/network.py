@@ -40,12 +40,9 @@ class LinkInjector(FaultInjector):
         return any(
             self.awake(a)
             and self.sim.running(b)
-            and ({a, b} <= set(self.sim.keepers) or self._connected(a, b))
+            and ({a, b} <= set(self.sim.keepers) or self.connected(a, b))
             for a, b in self.links
         )
-
-    def _connected(self, a: str, b: str) -> bool:
-        return any(end.other.host is self.sim.host(b) for end in self.sim.host(a).ends)
 
 
 class Partition(LinkInjector):

@@ -11,7 +11,7 @@ import pytest
 from quorate.cli import main
 from quorate.consensus import Timing
 from quorate.jepsen_like.nemesis import Fault
-from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, KINDS
+from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, KINDS, SIM_KINDS
 from quorate.jepsen_like.real import faults
 from quorate.jepsen_like.real.faults import WAYS, Choice, choose, lane_of, plan_faults
 from quorate.jepsen_like.real.journal import JournalReader, JournalWriter
@@ -30,7 +30,7 @@ def planned(seed: int, count: int, **fields: Any) -> dict[str, list[Fault]]:
 
 
 def test_every_kind_exists_somewhere_and_real_runs_have_every_partition() -> None:
-    assert {*ALL_KINDS} == {*KINDS, *WAYS}
+    assert {*ALL_KINDS} == {*SIM_KINDS, *WAYS}
     assert {name for name, kind in KINDS.items() if kind.group == "partition"} <= {*WAYS}
 
 

@@ -1,0 +1,70 @@
+"""Faults of the database that keeps the log: away, slow, in doubt, not writable, or replaced by another server."""
+
+from quorate.jepsen_like.losses import LOG_LOST
+from quorate.jepsen_like.simulation.database import TroubleKind
+
+from .injector import FaultInjector
+
+TROUBLES: dict[str, TroubleKind] = {
+    "database-away": "refusing",
+    "database-refusing": "refusing",
+    "database-silent": "silent",
+    "database-cut": "silent",
+    "database-cut-leader": "silent",
+    "database-slow": "slow",
+    "database-slow-one": "slow",
+    "database-lost-reply": "lost-reply",
+    "database-late": "late",
+    "database-read-only": "read-only",
+    "database-full": "full",
+}
+LATE_SHARE = 0.15  # of the statements, so that others overtake them
+
+
+class DatabaseTrouble(FaultInjector):
+    """Gives some nodes, or all, a `Trouble` with the database. The evidence is how often it has struck."""
+
+    def aim(self) -> tuple[str, ...]:
+        return super().aim() if self.fault.nodes else self.sim.names
+
+    def inject(self) -> None:
+        kind, amount = TROUBLES[self.fault.kind], max(0.0, self.fault.amount)
+        share = {"lost-reply": amount, "late": LATE_SHARE}.get(kind, 1.0)
+        self._trouble = self.sim.database.trouble(kind, nodes=self.nodes, share=share, delay_s=amount)
+
+    def observe(self) -> None:
+        self.evidence = self._trouble.hits
+        self.detail = f"{self.evidence} statements, replies or notifications hit"
+        self.possible = self.evidence > 0  # another trouble may have stopped all statements
+
+    def undo(self) -> None:
+        self._trouble.end()
+
+
+class NewServer(FaultInjector):
+    """Restarts the database, or promotes a standby that lags. That concerns all nodes.
+
+    If the fault names nodes, they hear nothing until its end, while the others use the new server. Otherwise, all are refused.
+    """
+
+    def aim(self) -> tuple[str, ...]:
+        return self.sim.names
+
+    def inject(self) -> None:
+        database, cut = self.sim.database, self.fault.nodes
+        self._trouble = database.trouble("silent", nodes=cut) if cut else database.trouble("refusing")
+        self.possible, self.evidence = True, 1
+        if self.fault.kind.startswith("database-restart"):
+            database.restart()
+            self.detail = "a new server, which has lost nothing"
+        else:
+            loss = database.fail_over(lost_s=max(0.0, self.fault.amount))
+            self.context.note(LOG_LOST, {"since_s": loss.since_s, "rows": len(loss.rows), "exact": True})
+            self.detail = f"a new server, which lacks {len(loss.rows)} rows of the log"
+        self.sim.trace.event(self.sim.now, self.detail)
+
+    def observe(self) -> None:
+        """The evidence is complete after `inject`."""
+
+    def undo(self) -> None:
+        self._trouble.end()
