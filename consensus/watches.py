@@ -133,9 +133,12 @@ def difference(
 
 
 def differences(
-    before: Mapping[bytes, KeyValue], after: Mapping[bytes, KeyValue], revision: int
+    before: Mapping[bytes, KeyValue], after: Mapping[bytes, KeyValue], revision: int, since: int = 0
 ) -> Iterator[list[Event]]:
-    """`difference` in steps of about a millisecond, many of them without events. Neither state may change meanwhile."""
+    """`difference` in steps of about a millisecond, many of them without events. Neither state may change meanwhile.
+
+    All events are later than `since`, the revision of `before`, also for keys that went back because writes were lost.
+    """
     # Each run is sorted. No two entries have the same first three parts.
     runs: list[list[tuple[int, bytes, int, Event]]] = []
     for changed in _slices(after.items()):
@@ -144,10 +147,12 @@ def differences(
             was = before.get(key)
             if was is now or was == now:
                 continue
+            at = now.mod_revision if now.mod_revision > since else revision
             if was is not None and was.create_revision != now.create_revision:
-                run.append((now.create_revision, key, 0, Event(key, now.create_revision, None, was)))
+                gone_at = now.create_revision if now.create_revision > since else at
+                run.append((gone_at, key, 0, Event(key, gone_at, None, was)))
                 was = None
-            run.append((now.mod_revision, key, 1, Event(key, now.mod_revision, now, was)))
+            run.append((at, key, 1, Event(key, at, now, was)))
         runs.append(sorted(run))
         yield []
     for removed in _slices(before.items()):

@@ -21,6 +21,10 @@ REAL_RUNTIME = {
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",
     "consensus/engines/sql/postgres_connector.py",
+    # The real side of the port `LogDatabase`.
+    "consensus/engines/sql/sqlite.py",
+    "consensus/engines/sql/sqlite_connection.py",
+    "consensus/engines/sql/sqlite_locks.py",
 }
 # The other side of the ports: they make the time, the networks and the disks that nodes get.
 SURROUNDINGS = ("jepsen_like/simulation/", "jepsen_like/real/")

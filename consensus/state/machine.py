@@ -447,7 +447,7 @@ class StoreMachine:
         return b"".join(self.capture().chunks())
 
     def skip_revisions(self, revision: int) -> None:
-        """Let later changes have revisions above this one. For the first state of a new cluster only."""
+        """Let later changes have revisions above this one. All copies must do this after the same entry."""
         assert revision >= self._revision, f"revision {revision} after {self._revision}"
         self._revision = revision
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, TypeVar
 
@@ -14,10 +14,13 @@ T = TypeVar("T")
 class BackgroundTasks:
     """Runs coroutines until they end or `close` is called. They belong to no process, whichever one starts them.
 
-    A coroutine handles the errors that it expects. Any other is logged as a bug.
+    A coroutine handles the errors that it expects. Any other is passed to `failed`, or else logged as a bug.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, failed: Callable[[Exception], None] | None = None
+    ) -> None:
+        self._failed = failed
         self._loop = loop
         self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._closed = False
@@ -48,5 +51,8 @@ class BackgroundTasks:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         del self._tasks[task]
-        if not task.cancelled() and task.exception() is not None:
-            log.error("bug in quorate: %r failed", task.get_coro(), exc_info=task.exception())
+        error = None if task.cancelled() else task.exception()
+        if self._failed is not None and isinstance(error, Exception):
+            self._failed(error)
+        elif error is not None:
+            log.error("bug in quorate: %r failed", task.get_coro(), exc_info=error)

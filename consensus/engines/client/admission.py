@@ -18,7 +18,7 @@ from quorate.consensus.state.commands import REQUEST_LIMITS
 from quorate.consensus.store import Timing
 from quorate.core import Clock
 
-from .pending import no_answer
+from .pending import NoAnswer, no_answer
 
 WINDOW = REQUEST_LIMITS.requests // 2  # sequences from the first unanswered one on
 WINDOW_BYTES = REQUEST_LIMITS.size_bytes // 2  # of the same requests; beyond it, the next one waits
@@ -99,7 +99,10 @@ class RequestWindow:
 class Admission:
     """Gives callers their turn. `session` returns the id of the valid session, or 0."""
 
-    def __init__(self, clock: Clock, timing: Timing, session: Callable[[], int]) -> None:
+    def __init__(
+        self, clock: Clock, timing: Timing, session: Callable[[], int], no_answer: NoAnswer = no_answer
+    ) -> None:
+        self._no_answer = no_answer
         self.congestion = Congestion(timing)
         self._clock = clock
         self._session = session
@@ -186,7 +189,7 @@ class Admission:
                 )
             )
         else:
-            turn.set_exception(no_answer(0))
+            turn.set_exception(self._no_answer(0))
 
     def _room(self) -> bool:
         session = self._session()

@@ -40,16 +40,15 @@ Reply = Callable[[LeaderResponse], object]
 class Outbox:
     """Sends messages until it is closed. A message to a peer that is not connected is dropped."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: Transport | None) -> None:
         self._transport = transport
-        self._closed = False
 
     def close(self) -> None:
-        self._closed = True
+        self._transport = None
 
     def send(self, peer: str, channel: StoreChannel, payload: bytes) -> bool:
         """Send a message. Returns False if it was certainly not sent."""
-        if self._closed:
+        if self._transport is None:
             return False
         try:
             return self._transport.send(peer, channel, payload)

@@ -29,6 +29,15 @@ Ask = Callable[[LeaderRequest], str | None]
 Responses arrive later, never before it returns. It does not raise.
 """
 
+NoAnswer = Callable[[int], StoreError]
+
+
+def no_answer(copies: int) -> NoQuorum | OutcomeUnknown:
+    """The error for an operation whose deadline passed after this many copies were sent."""
+    if copies:
+        return OutcomeUnknown("no majority replied in time; the write may have happened, or may still happen")
+    return NoQuorum("no majority of the voters replies; nothing happened, retry later")
+
 
 class ClientGone(SessionLost):
     """The session of the request has ended, and no copy was applied. It can be repeated under another session."""
@@ -52,8 +61,11 @@ class Write:
 class PendingWrites:
     """Commands that this node wants to add to the log."""
 
-    def __init__(self, ask: Ask, next_id: Callable[[], int], retry_s: float) -> None:
+    def __init__(
+        self, ask: Ask, next_id: Callable[[], int], retry_s: float, no_answer: NoAnswer = no_answer
+    ) -> None:
         self._ask = ask
+        self._no_answer = no_answer
         self._next_id = next_id
         self._retry_s = retry_s
         self._by_command: dict[bytes, Write] = {}
@@ -137,7 +149,7 @@ class PendingWrites:
         """Fail the writes that are late. Resend those that may be lost."""
         for write in list(self._by_id.values()):
             if now >= write.deadline:
-                self._fail(write, no_answer(write.copies))
+                self._fail(write, self._no_answer(write.copies))
             elif write.asked is None or now >= write.again_at:
                 self._send(write, now)
 
@@ -193,8 +205,10 @@ class ReadBarriers:
         retry_s: float,
         confirmed: Callable[[float, int], None],
         applied_index: int,
+        no_answer: NoAnswer = no_answer,
     ) -> None:
         self._ask = ask
+        self._no_answer = no_answer
         self._next_id = next_id
         self._now = now
         self._retry_s = retry_s
@@ -309,12 +323,5 @@ class ReadBarriers:
         if now < reader.deadline:
             return reader.done.done()
         if not reader.done.done():
-            reader.done.set_exception(no_answer(0))
+            reader.done.set_exception(self._no_answer(0))
         return True
-
-
-def no_answer(copies: int) -> NoQuorum | OutcomeUnknown:
-    """The error for an operation whose deadline passed after this many copies were sent."""
-    if copies:
-        return OutcomeUnknown("no majority replied in time; the write may have happened, or may still happen")
-    return NoQuorum("no majority of the voters replies; nothing happened, retry later")

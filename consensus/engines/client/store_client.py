@@ -1,8 +1,8 @@
 """The client's half of the replicated store: everything that callers on one node need, with or without the log there.
 
 A `StoreClient` has a copy of the state, a `StoreMachine` that applies the committed entries in order, and a way to ask
-the leader. Its subclasses provide both: `RaftStore` has a replica of the log, `MemberStore` receives the entries from one.
-Each responsibility has its own module: `admission.py` limits the requests under way, `pending.py` sends them until they
+the leader. Its subclasses provide both: `RaftStore` has a replica of the log, `MemberStore` receives the entries from one, and
+`SqlStore` has the log in a database. Each responsibility has its own module: `admission.py` limits the requests under way, `pending.py` sends them until they
 are done, and a `SessionKeeper` keeps this node's session alive.
 
 A write is reported as done only after it was applied here, hence after a majority had it on disk. A read returns a
@@ -42,7 +42,7 @@ from . import protocol
 from .admission import Admission
 from .applier import Applied
 from .leader_client import LeaderClient, Outbox, Reply
-from .pending import ClientGone, PendingWrites, ReadBarriers
+from .pending import ClientGone, PendingWrites, ReadBarriers, no_answer
 from .protocol import ID_BYTES, Confirmed, Gone, Keepalive, LeaderRequest, LeaderResponse, Message, Refused
 
 log = logging.getLogger("quorate.consensus")
@@ -57,7 +57,7 @@ class StoreClient(ABC):
         holder: Holder,
         clock: Clock,
         entropy: Entropy,
-        transport: Transport,
+        transport: Transport | None,
         timing: Timing,
         machine: StoreMachine,
     ) -> None:
@@ -75,14 +75,15 @@ class StoreClient(ABC):
         self._leader: str | None = None
         self._leader_term = 0
         self._timer: Timer | None = None
-        self._transport = transport
         self._outbox = Outbox(transport)
         self._encoded: tuple[Message | None, bytes] = None, b""
         self._leader_client = LeaderClient(
             holder.name, self._node_to_ask, self._serve, self._send_message, self._answered, entropy
         )
         retry_s = 2 * timing.election_s
-        self._writes = PendingWrites(self._leader_client.ask, self._leader_client.new_id, retry_s)
+        self._writes = PendingWrites(
+            self._leader_client.ask, self._leader_client.new_id, retry_s, self._no_answer
+        )
         self._barriers = ReadBarriers(
             self._leader_client.ask,
             self._leader_client.new_id,
@@ -90,9 +91,10 @@ class StoreClient(ABC):
             retry_s,
             self._freshness.confirmed,
             machine.applied_index,
+            self._no_answer,
         )
         self._revision = machine.revision  # watches have heard of everything up to it
-        self._admission = Admission(clock, timing, lambda: self._keeper.session.id)
+        self._admission = Admission(clock, timing, lambda: self._keeper.session.id, self._no_answer)
         self._keeper = SessionKeeper(
             holder=holder,
             timing=timing,
@@ -132,10 +134,6 @@ class StoreClient(ABC):
         """Release everything when the store is closed."""
 
     @abstractmethod
-    def _fail(self, error: Exception) -> None:
-        """Stop because of an error that makes the store useless."""
-
-    @abstractmethod
     def status(self) -> StoreStatus: ...
 
     def leads(self) -> bool:
@@ -144,6 +142,9 @@ class StoreClient(ABC):
     def _serve(self, question: LeaderRequest, reply: Reply) -> None:
         """Answer a request of this store itself, because this node leads."""
         raise AssertionError("this node never leads")
+
+    def _no_answer(self, copies: int) -> StoreError:
+        return no_answer(copies)
 
     # The Store port
 
@@ -315,7 +316,7 @@ class StoreClient(ABC):
         session = self._keeper.session.id
         if session and machine.session(session) is None:
             self._keeper.sessions_closed((session,))
-        for events in differences(before.keys(), machine.keys(), machine.revision):
+        for events in differences(before.keys(), machine.keys(), machine.revision, before.revision):
             self._watches.dispatch(events)
             await asyncio.sleep(0)
         self._caught_up()
@@ -431,6 +432,19 @@ class StoreClient(ABC):
             finally:
                 self._end(StoreStopped("the store was closed; nothing happened"))
         await self._finish()
+
+    def _fail(self, error: Exception) -> None:
+        """Stop because of an error that makes the store useless."""
+        if self._stopped is not None:
+            return
+        if isinstance(error, StoreStopped):
+            log.error("%s", error)
+        else:
+            log.error("%s: the store has stopped", self._name, exc_info=error)
+            error = StoreStopped(
+                f"this node's store has stopped because of an internal error ({error!r}). Report it, and restart the node"
+            )
+        self.on_failed(error)
 
     def on_failed(self, error: StoreError) -> None:
         """The store cannot continue."""

@@ -75,6 +75,7 @@ class MemberStore(StoreClient):
             timing=timing,
             machine=machine,
         )
+        self._transport = transport
         self._entropy = entropy
         self._engine = engine  # of the replicas, as configured here
         self._contacts = list(contacts)
@@ -328,16 +329,7 @@ class MemberStore(StoreClient):
     # Shutdown
 
     def _fail(self, error: Exception) -> None:
-        if self._stopped is not None:
-            return
-        if isinstance(error, StoreStopped):
-            log.error("%s", error)
-        else:
-            log.error("%s: the store has stopped", self._name, exc_info=error)
-            error = StoreStopped(
-                f"this node's store has stopped because of an internal error ({error!r}). Report it, and restart the node"
-            )
-        self.on_failed(error)
+        super()._fail(error)
         self._applier.stop()
 
     async def _finish(self) -> None:

@@ -96,6 +96,7 @@ class RaftStore(StoreClient):
     ) -> None:
         timing = config.timing
         self._detours = transport = Detours(name, transport, self._cluster_id, timing.election_s)
+        self._transport = transport
         super().__init__(
             holder=Holder(name, data_dir.open_count, SessionFile(data_dir)),
             clock=clock,

@@ -1,0 +1,53 @@
+"""What a node does when the database may have lost the end of the log. Pure.
+
+Another server may lack rows that the last one has confirmed, with sessions, owners and fences in them. No node can tell,
+because the only one that knew them may be cut off. So every change of server counts as a loss:
+
+1. The new server refuses the rows and signs of the old era, because that is not current there. No session is extended.
+2. A node gives the head a new era. Its number is the server's clock in microseconds, and above all that the node has seen.
+3. A node adds the first row of an era only after it has seen that era for the longest lifetime of a session. Each sign of an
+   earlier era was sent before that, so by point 1 of `sessions.py`, all their holders have stopped.
+4. That row ends all sessions, and raises the revision to the era's number. Revisions grow more slowly than the clock, so later
+   fences are above the lost ones.
+
+A node that finds rows missing without such a change, as after a restore in place, begins an era too.
+
+This needs the old server to stop confirming before the new one begins, and all nodes to have the same preset.
+"""
+
+from enum import Enum, auto
+
+from .port import View
+
+UNSEEN_REVISIONS = 1_000_000  # that may have been lost; this matters only if the server's clock is behind
+
+
+class Step(Enum):
+    BEGIN = auto()  # give the head the era of `next_era`
+    WAIT = auto()
+    OPEN = auto()  # add the first row
+    USE = auto()
+
+
+class Eras:
+    def __init__(self) -> None:
+        self._era = 0
+        self._seen_at = 0.0
+
+    def step(self, view: View, last_row_era: int, lost_revision: int, lifetime_s: float, now: float) -> Step:
+        """Decide after a read that has reached the end of the log.
+
+        `lost_revision` is the highest that this node has seen in rows that may be lost, or 0.
+        """
+        if not view.current or view.era <= lost_revision:
+            return Step.BEGIN
+        if last_row_era == view.era:
+            return Step.USE
+        if view.era != self._era:
+            self._era, self._seen_at = view.era, now
+        return Step.OPEN if now >= self._seen_at + lifetime_s else Step.WAIT
+
+
+def next_era(view: View, revision: int) -> int:
+    """`revision` is the highest that this node has seen."""
+    return max(view.clock_us, max(view.era, revision) + UNSEEN_REVISIONS)

@@ -1,0 +1,127 @@
+"""Keeps a node's copy in step with the log, through compactions and changes of the server.
+
+If the log does not continue the copy, another one is built aside. It replaces the first when it has reached the end of the
+log in an open era, so the revision that a node shows never falls.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from quorate.consensus.errors import StoreStopped
+from quorate.consensus.store import Timing
+from quorate.core import Clock
+
+from . import snapshots
+from .beats import Beats
+from .eras import Eras, Step, next_era
+from .limits import within
+from .log_copy import LogCopy
+from .port import NO_SNAPSHOT, DatabaseProblem, LogDatabase, Row, View
+from .rows import batch_of, damaged
+
+log = logging.getLogger("quorate.consensus")
+
+T = TypeVar("T")
+
+NEW_ERA = "it was restarted or replaced, so all nodes wait until the earlier sessions have run out"
+
+
+class Follower:
+    """Its methods raise `DatabaseProblem` and `StoreStopped`, and must not run concurrently.
+
+    `replaced(before)` is awaited when `copy` has become another object.
+    """
+
+    def __init__(
+        self,
+        database: LogDatabase,
+        clock: Clock,
+        timing: Timing,
+        replaced: Callable[[LogCopy], Awaitable[None]],
+    ) -> None:
+        self._database = database
+        self._clock = clock
+        self._timing = timing
+        self._replaced = replaced
+        self._eras = Eras()
+        self._aside: LogCopy | None = LogCopy(clock)
+        self._lost = False  # the database lacks rows of `copy`
+        self._lifetime_s = timing.busy_ttl_s  # the longest that was seen
+        self.copy = LogCopy(clock)
+        self.beats = Beats()
+        self.snapshot = NO_SNAPSHOT
+        self.clock_us = 0  # of the server, at the last read
+
+    async def append(self, commands: Sequence[bytes], floor: int = 0) -> bool:
+        """Add a row. Returns whether it is applied; if others came first, that needs a `read`."""
+        copy = self.copy
+        mark, batch = batch_of(commands, floor)
+        n = await self._ask(self._database.append(copy.era, mark, batch))
+        if n is None:
+            raise DatabaseProblem(NEW_ERA)
+        if n != copy.n + 1:
+            return False
+        await copy.apply([Row(n, copy.era, mark, batch)])
+        return True
+
+    async def read(self, cluster: bytes) -> list[int]:
+        """Apply the log to its end. Returns the sessions that have expired, or whose holders are dead."""
+        loaded = None
+        while True:
+            copy = self._aside or self.copy
+            asked, began_at = copy.machine.sessions(), self._clock.monotonic()
+            view = await self._ask(self._database.read(copy.n, asked))
+            ended_at = self._clock.monotonic()
+            if view.cluster != cluster:
+                raise StoreStopped(
+                    f"the store in {self._database.where} was replaced by that of another cluster. Restart this node"
+                )
+            if not copy.is_continued_by(view):
+                if loaded == (view.era, view.current, view.snapshot):
+                    raise damaged(f"the log does not continue after row {copy.n}")
+                self._note_loss(copy, view)
+                self._aside = await snapshots.load(self._database, self._clock, view.snapshot)
+                loaded = view.era, view.current, view.snapshot
+                continue
+            if not view.rows and (view.last > copy.n or not copy.n):
+                raise damaged(f"row {copy.n + 1} of the log is missing")
+            await copy.apply(view.rows)
+            self._lifetime_s = max([self._lifetime_s, *(one.ttl_s for one in asked)])
+            if copy.n < view.last or not await self._is_open(copy, view):
+                continue
+            if copy is self.copy:
+                self.snapshot, self.clock_us = view.snapshot, view.clock_us
+                living = [found for one in asked if (found := copy.machine.session(one.id)) is not None]
+                late = self.beats.expired(living, view.beats, began_at, ended_at)
+                return [one.id for one in living if one.id in late or one.id in view.dead]
+            before, self.copy, self._aside, self._lost = self.copy, copy, None, False
+            await self._replaced(before)
+
+    def _note_loss(self, copy: LogCopy, view: View) -> None:
+        if copy is self.copy and not self._lost and copy.is_contradicted_by(view):
+            self._lost = True
+            log.error(
+                "%s has lost writes that it had confirmed, up to row %d of the log: a standby was promoted without them, or "
+                "a backup was restored. Singletons start again, with higher fences, from the states that it has now",
+                self._database.where,
+                copy.n,
+            )
+
+    async def _is_open(self, copy: LogCopy, view: View) -> bool:
+        """Whether the era can be used. If not, take the next step towards that."""
+        shown, found = self.copy.machine.revision, copy.machine.revision
+        doubted = self._lost or copy.era != self.copy.era or found < shown
+        match self._eras.step(view, copy.era, shown * doubted, self._lifetime_s, self._clock.monotonic()):
+            case Step.USE:
+                return True
+            case Step.WAIT:
+                raise DatabaseProblem(NEW_ERA)
+            case Step.BEGIN:
+                await self._ask(self._database.begin_era(view.era, next_era(view, max(shown, found))))
+            case Step.OPEN:
+                await self._ask(self._database.append(view.era, *batch_of(())))
+        return False
+
+    def _ask(self, statement: Awaitable[T]) -> Awaitable[T]:
+        return within(self._clock, self._timing.request_s, statement)

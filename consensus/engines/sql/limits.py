@@ -1,0 +1,21 @@
+"""The time limit of a statement."""
+
+from collections.abc import Awaitable
+from typing import TypeVar
+
+from quorate.core import Clock, timeout
+
+from .port import DatabaseProblem
+
+T = TypeVar("T")
+
+BULK_S = 30.0  # for a statement that makes the tables, or moves a part of a snapshot
+
+
+async def within(clock: Clock, limit_s: float, statement: Awaitable[T]) -> T:
+    """Raises `DatabaseProblem`."""
+    try:
+        async with timeout(clock, limit_s):
+            return await statement
+    except TimeoutError:
+        raise DatabaseProblem(f"no reply within {limit_s:g} s", in_doubt=True) from None

@@ -1,0 +1,243 @@
+"""The log in one SQLite file, for the processes of one machine. The "server" of an era is the file's inode.
+
+Signs are not synced: a loss of power ends all their holders.
+"""
+
+import asyncio
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from quorate.consensus.store import SessionInfo
+
+from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
+from .sqlite_connection import SqliteConnection
+from .sqlite_locks import NodeLocks, life_of
+
+TABLES = (
+    (
+        "quorate_head (format INTEGER, cluster BLOB, cookie TEXT, era INTEGER, server TEXT, "
+        "snapshot INTEGER, token INTEGER, size INTEGER)"
+    ),
+    "quorate_log (n INTEGER PRIMARY KEY, era INTEGER NOT NULL, mark INTEGER NOT NULL, batch BLOB NOT NULL)",
+    "quorate_signs (session INTEGER PRIMARY KEY, beat INTEGER NOT NULL)",
+    "quorate_snapshots (n INTEGER, token INTEGER, part INTEGER, data BLOB NOT NULL, PRIMARY KEY (n, token, part))",
+)
+EXISTS = "SELECT 1 FROM sqlite_master WHERE name = 'quorate_head'"
+CURRENT = "FROM quorate_head WHERE era = ? AND server = ?"
+LAST = "SELECT coalesce(max(n), 0) FROM quorate_log"
+HEAD = f"SELECT cluster, era, server, ({LAST}), snapshot, token, size FROM quorate_head"
+APPEND = f"INSERT INTO quorate_log SELECT NULL, era, ?, ? {CURRENT}"
+SIGN = f"INSERT INTO quorate_signs SELECT ?, ? {CURRENT} ON CONFLICT (session) DO UPDATE SET beat = max(beat, excluded.beat)"
+SET_SNAPSHOT = (
+    "UPDATE quorate_head SET snapshot = ?, token = ?, size = ? WHERE snapshot < ? AND era = ? AND server = ?"
+)
+TRIM = "DELETE FROM {0} WHERE rowid IN (SELECT rowid FROM {0} WHERE n < ? ORDER BY n LIMIT ?)"
+TRIM_PARTS = 16
+REMOTE = (
+    *("nfs", "cifs", "smb", "afs", "afpfs", "webdav", "davfs", "ceph", "gluster", "lustre", "gpfs", "gfs2"),
+    *("ocfs2", "beegfs", "vboxsf", "sshfs", "s3fs", "gcsfuse", "blobfuse", "juicefs", "rclone"),
+)
+
+_CREATING = threading.Lock()  # closing the new file would release the locks that another thread has on it
+
+
+class SqliteLog:
+    """A `LogDatabase`. The folder beside the file has a lock for each node."""
+
+    engine = "sqlite"
+    notifies = False  # it only looks every 50 ms
+
+    def __init__(self, path: str | Path) -> None:
+        self._path = Path(path).expanduser().resolve()
+        self.where = f"sqlite://{self._path}"
+        self._locks = NodeLocks(Path(f"{self._path}-nodes"))
+        self._log = SqliteConnection(self._path, synced=True, prepare=self._prepare, look=self._look)
+        self._signs = SqliteConnection(self._path, synced=False)
+        self._founds = False
+        self._changed: Callable[[], object] | None = None
+        self._own = ""
+        self._last = 0  # the row that this node has heard of
+        self._lives: list[str] = []  # that have a session, the oldest first
+
+    async def own_host(self) -> str:
+        return "127.0.0.1"
+
+    async def open(self, proposed: Identity | None) -> Identity:
+        def work(database: sqlite3.Connection) -> Identity:
+            exists = database.execute(EXISTS).fetchall()
+            if not exists and proposed is None:
+                raise _no_store()
+            database.execute("PRAGMA journal_mode = WAL").fetchall()
+            if not exists and proposed is not None:
+                self._found(database, proposed)
+            version, cluster, cookie = _head(database, "SELECT format, cluster, cookie FROM quorate_head")
+            if version > FORMAT:
+                raise DatabaseProblem(
+                    f"it has format {version}, but this version of quorate reads {FORMAT}: upgrade it",
+                    lasting=True,
+                )
+            return Identity(cluster, cookie)
+
+        self._founds = proposed is not None
+        return await self._log.run(work)
+
+    async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
+        loop, self._own = asyncio.get_running_loop(), life_of(holder, creation)
+        await self._log.run(lambda database: self._locks.hold(self._own))
+        self._changed = lambda: loop.call_soon_threadsafe(changed)
+
+    async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
+        def work(database: sqlite3.Connection) -> View:
+            database.execute("BEGIN")
+            cluster, era, server, self._last, *snapshot = _head(database, HEAD)
+            lives = {one.id: life_of(one.holder, one.creation) for one in sessions}
+            self._locks.forget({*self._lives} - {*lives.values()})
+            self._lives = list(lives.values())
+            beats = f"SELECT session, beat FROM quorate_signs WHERE session IN ({_numbers(lives)})"
+            return View(
+                cluster,
+                era,
+                server == str(self._log.inode),
+                time.time_ns() // 1000,
+                self._last,
+                SnapshotId(*snapshot),
+                database.execute("SELECT era, mark FROM quorate_log WHERE n = ?", [after]).fetchone(),
+                _rows_after(database, after),
+                dict(database.execute(beats)),
+                [session for session, life in lives.items() if self._locks.has_ended(life)],
+            )
+
+        return await self._log.run(work)
+
+    async def append(self, era: int, mark: int, batch: bytes) -> int | None:
+        def work(database: sqlite3.Connection) -> int | None:
+            done = database.execute(APPEND, [mark, batch, era, str(self._log.inode)])
+            return done.lastrowid if done.rowcount else None
+
+        return await self._log.run(work)
+
+    async def sign(self, era: int, session: int, beat: int) -> bool:
+        return await _changes(self._signs, SIGN, session, beat, era)
+
+    async def begin_era(self, before: int, era: int) -> None:
+        statement = "UPDATE quorate_head SET era = ?, server = ? WHERE era = ?"
+        await self._log.run(
+            lambda database: database.execute(statement, [era, str(self._log.inode), before]).close()
+        )
+
+    async def put_part(self, snapshot: SnapshotId, part: int, data: bytes) -> None:
+        statement = "INSERT OR REPLACE INTO quorate_snapshots VALUES (?, ?, ?, ?)"
+        await self._log.run(lambda database: database.execute(statement, [*snapshot[:2], part, data]).close())
+
+    async def get_part(self, snapshot: SnapshotId, part: int) -> bytes | None:
+        query = "SELECT data FROM quorate_snapshots WHERE n = ? AND token = ? AND part = ?"
+        rows = await self._log.run(lambda database: database.execute(query, [*snapshot[:2], part]).fetchall())
+        return bytes(rows[0][0]) if rows else None
+
+    async def set_snapshot(self, era: int, snapshot: SnapshotId) -> bool:
+        return await _changes(self._log, SET_SNAPSHOT, *snapshot, snapshot.n, era)
+
+    async def trim(self, era: int, below: int, revision: int, living: Collection[int]) -> bool:
+        def work(database: sqlite3.Connection) -> bool:
+            database.execute("BEGIN IMMEDIATE")
+            if not database.execute(f"SELECT 1 {CURRENT}", [era, str(self._log.inode)]).fetchall():
+                return False
+            database.execute(
+                f"DELETE FROM quorate_signs WHERE session <= ? AND session NOT IN ({_numbers(living)})",
+                [revision],
+            )
+            return any(
+                database.execute(TRIM.format(table), [below, limit]).rowcount == limit
+                for table, limit in (("quorate_log", TRIM_ROWS), ("quorate_snapshots", TRIM_PARTS))
+            )
+
+        return await self._log.run(work)
+
+    async def close(self) -> None:
+        self._changed = None
+        await self._signs.close()
+        await self._log.close()
+        self._locks.release()
+
+    def _prepare(self) -> None:
+        if (kind := file_system_of(self._path)).removeprefix("fuse.").startswith(REMOTE):
+            raise DatabaseProblem(
+                f"it is on a network file system ({kind}), where SQLite's locks do not work. Use a local disk, or PostgreSQL "
+                "for several machines",
+                lasting=True,
+            )
+        if not self._founds and not self._path.exists():
+            raise _no_store()
+        with _CREATING, suppress(FileExistsError):
+            os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o600))  # it will have the cookie
+
+    def _found(self, database: sqlite3.Connection, identity: Identity) -> None:
+        database.execute("BEGIN IMMEDIATE")
+        if not database.execute(EXISTS).fetchall():
+            for table in TABLES:
+                database.execute(f"CREATE TABLE {table}")
+            era, server = time.time_ns() // 1000, str(self._log.inode)
+            database.execute(
+                "INSERT INTO quorate_head VALUES (?, ?, ?, ?, ?, 0, 0, 0)", [FORMAT, *identity, era, server]
+            )
+            database.execute(APPEND, [0, b"", era, server])
+
+    def _look(self, database: sqlite3.Connection) -> None:
+        """Report new rows, and the death of the node before this one. In that ring, each death is seen."""
+        lives, changed = self._lives, self._changed
+        died = self._own in lives and self._locks.has_ended(lives[lives.index(self._own) - 1])
+        if changed is not None and (died or database.execute(LAST).fetchall()[0][0] != self._last):
+            with suppress(RuntimeError):  # the loop was closed
+                changed()
+
+
+def file_system_of(path: Path) -> str:
+    """Such as "ext4"; empty if that is not known."""
+    with suppress(OSError):
+        mounted = {one.mountpoint: one.fstype for one in psutil.disk_partitions(all=True)}
+        return next((mounted[one] for one in map(str, (path, *path.parents)) if one in mounted), "")
+    return ""
+
+
+async def _changes(connection: SqliteConnection, statement: str, *values: int) -> bool:
+    """Run a statement whose last parameter is the server. Returns whether it has changed a row."""
+    return await connection.run(
+        lambda database: database.execute(statement, [*values, str(connection.inode)]).rowcount > 0
+    )
+
+
+def _head(database: sqlite3.Connection, query: str) -> list[Any]:
+    rows = database.execute(query).fetchall()
+    if len(rows) != 1:
+        raise DatabaseProblem(
+            "the table quorate_head is damaged: restore the file from a backup", lasting=True
+        )
+    return list(rows[0])
+
+
+def _rows_after(database: sqlite3.Connection, after: int) -> list[Row]:
+    query = "SELECT n, era, mark, batch FROM quorate_log WHERE n > ? ORDER BY n LIMIT ?"
+    rows, size_bytes = list[Row](), 0
+    with closing(database.execute(query, [after, READ_ROWS])) as found:
+        while size_bytes < READ_BYTES and (row := found.fetchone()) is not None:
+            rows.append(Row(*row))
+            size_bytes += len(rows[-1].batch)
+    return rows
+
+
+def _numbers(numbers: Collection[int]) -> str:
+    return ", ".join(f"{number:d}" for number in numbers)
+
+
+def _no_store() -> DatabaseProblem:
+    return DatabaseProblem(
+        "no node has made a store there. Check the path, or start a node first", lasting=True
+    )

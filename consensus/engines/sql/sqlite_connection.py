@@ -1,0 +1,154 @@
+"""A connection to the SQLite file of a store, in a thread of its own.
+
+It is no executor's thread, because those refuse work while the interpreter exits, which is when a node drains.
+"""
+
+import asyncio
+import os
+import sqlite3
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
+
+from .port import DatabaseProblem
+
+T = TypeVar("T")
+Work = Callable[[sqlite3.Connection], T]
+
+LOOK_S = 0.05  # between calls of `look`
+LOCKED_S = 2.0  # for which a statement waits for another writer
+RETRY_S = 0.001  # SQLite's own waits grow to 100 ms, and a busy writer would always come first
+LASTING = (
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_READONLY,
+    sqlite3.SQLITE_PERM,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_ERROR,
+)
+
+# SQLite counts its locks for the whole process. A forked child inherits the counts without the locks, and would damage the file.
+_OPEN: dict[sqlite3.Connection, tuple[Path, int]] = {}
+
+
+class SqliteConnection:
+    """`prepare` runs before the file is opened, and `look` regularly while it is open and nothing else runs."""
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        synced: bool,
+        prepare: Callable[[], None] = lambda: None,
+        look: Work[None] | None = None,
+    ) -> None:
+        self._path = path
+        self._synced = synced
+        self._prepare = prepare
+        self._look = look
+        self._queue: SimpleQueue[tuple[Work[Any] | None, Future[Any]]] | None = None
+        self._database: sqlite3.Connection | None = None
+        self.inode = 0
+
+    async def run(self, work: Work[T]) -> T:
+        """Run `work` after all earlier ones, and commit. It is repeated while the file is locked. Raises `DatabaseProblem`."""
+        if self._queue is None:
+            self._queue = SimpleQueue()
+            threading.Thread(
+                target=self._serve, args=[self._queue], name="quorate sqlite", daemon=True
+            ).start()
+        done: Future[T] = Future()
+        self._queue.put((work, done))
+        return await asyncio.wrap_future(done)
+
+    async def close(self) -> None:
+        if self._queue is not None:
+            done: Future[None] = Future()
+            self._queue.put((None, done))
+            self._queue = None
+            await asyncio.wrap_future(done)
+
+    def _serve(self, queue: SimpleQueue[tuple[Work[Any] | None, Future[Any]]]) -> None:
+        while True:
+            try:
+                work, done = queue.get(timeout=None if self._look is None else LOOK_S)
+            except Empty:
+                if self._look is not None and self._database is not None:
+                    with suppress(sqlite3.Error):  # the next statement reports it
+                        self._look(self._database)
+                continue
+            wanted = done.set_running_or_notify_cancel()
+            if work is None:
+                self._disconnect()
+                return done.set_result(None) if wanted else None
+            if wanted:
+                try:
+                    done.set_result(self._carry_out(work))
+                except Exception as error:  # noqa: BLE001 -- it is the caller's
+                    done.set_exception(error)
+
+    def _carry_out(self, work: Work[T]) -> T:
+        until = time.monotonic() + LOCKED_S
+        while True:
+            try:
+                with self._connected() as database:
+                    result = work(database)
+                self._require_same_file(in_doubt=True)
+                return result
+            except OSError as error:
+                lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
+                raise DatabaseProblem(f"{error.strerror}: {error.filename}", lasting=lasting) from error
+            except sqlite3.Error as error:
+                code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF
+                if code != sqlite3.SQLITE_BUSY:
+                    in_doubt = code not in (*LASTING, sqlite3.SQLITE_FULL)
+                    raise DatabaseProblem(str(error), in_doubt=in_doubt, lasting=code in LASTING) from error
+                if time.monotonic() > until:
+                    raise DatabaseProblem(
+                        "another process has locked it, and may be paused, or in a long transaction"
+                    ) from error
+                time.sleep(RETRY_S)
+
+    def _connected(self) -> sqlite3.Connection:
+        if self._database is None:
+            if any(path == self._path and process != os.getpid() for path, process in list(_OPEN.values())):
+                raise DatabaseProblem(
+                    "this process was forked while its parent had the file open, which SQLite does not allow. Start nodes "
+                    "after the fork",
+                    lasting=True,
+                )
+            self._prepare()
+            self.inode = self._path.stat().st_ino
+            address = f"{self._path.as_uri()}?mode=rw"
+            self._database = sqlite3.connect(address, uri=True, timeout=0, isolation_level=None)
+            _OPEN[self._database] = self._path, os.getpid()
+            try:
+                self._database.execute(f"PRAGMA synchronous = {'FULL' if self._synced else 'NORMAL'}")
+                self._database.execute(f"PRAGMA fullfsync = {sys.platform == 'darwin'}")
+            except sqlite3.Error:
+                self._disconnect()
+                raise
+        self._require_same_file(in_doubt=False)
+        return self._database
+
+    def _require_same_file(self, *, in_doubt: bool) -> None:
+        with suppress(OSError):
+            if self._path.stat().st_ino == self.inode:
+                return
+        raise DatabaseProblem(
+            "the file was deleted, moved or replaced. Stop all of its nodes, and start them again",
+            in_doubt=in_doubt,
+            lasting=True,
+        )
+
+    def _disconnect(self) -> None:
+        if self._database is not None:
+            self._database.close()
+            del _OPEN[self._database]
+            self._database = None

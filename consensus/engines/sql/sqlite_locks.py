@@ -1,0 +1,68 @@
+"""Proves the death of nodes on this machine. Each holds the lock of a file of its own, which only its end releases.
+
+A file that is missing proves nothing. The node's session then expires as with any other store.
+"""
+
+import fcntl
+import os
+from collections.abc import Collection
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+from pathlib import Path
+
+from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.lifelines import LIFELINES
+
+
+@lru_cache(1024)
+def life_of(holder: str, creation: int) -> str:
+    """The name of the file for one start of a node."""
+    return sha256(f"{holder}/{creation}".encode()).hexdigest()[:24]
+
+
+class NodeLocks:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._own: tuple[str, int] | None = None
+
+    def hold(self, life: str) -> None:
+        """Raises `OSError`."""
+        if self._own is not None:
+            return
+        self._folder.mkdir(exist_ok=True)
+        descriptor = os.open(self._folder / life, os.O_RDWR | os.O_CREAT, 0o644)
+        FORK_GUARD.add(descriptor)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        except OSError:
+            os.close(descriptor)
+            raise
+        LIFELINES.add(descriptor)
+        self._own = life, descriptor
+
+    def has_ended(self, life: str) -> bool:
+        try:
+            descriptor = os.open(f"{self._folder}/{life}", os.O_RDONLY)
+        except OSError:
+            return False
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            return False
+        finally:
+            os.close(descriptor)
+        return True
+
+    def forget(self, lives: Collection[str]) -> None:
+        """Remove the files of those that have ended. They must have no session."""
+        for life in filter(self.has_ended, lives):
+            with suppress(OSError):
+                (self._folder / life).unlink()
+
+    def release(self) -> None:
+        if self._own is not None:
+            (life, descriptor), self._own = self._own, None
+            LIFELINES.discard(descriptor)
+            os.close(descriptor)
+            self.forget([life])

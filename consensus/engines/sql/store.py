@@ -1,0 +1,336 @@
+"""The `Store` port on a database. Each node serves its own requests: it appends them, and applies the log up to them.
+
+One task appends all that waits as one row, and reads. Another one signs for the session, so a keepalive waits behind nothing.
+The holder of the oldest session leads: it runs the controllers, and compacts the log.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
+from math import inf
+
+from quorate.consensus.engines.client.leader_client import Reply
+from quorate.consensus.engines.client.protocol import (
+    ID_BYTES,
+    Confirmed,
+    Keepalive,
+    LeaderRequest,
+    Propose,
+    RefusalReason,
+    Refused,
+)
+from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.consensus.errors import NoQuorum, OutcomeUnknown, StoreError
+from quorate.consensus.session_keeper import Holder
+from quorate.consensus.state.commands import Command, ExpireSessions, encode
+from quorate.consensus.state.machine import StoreMachine
+from quorate.consensus.store import StoreStatus, Timing
+from quorate.core import Clock, Entropy, sleep
+from quorate.core.runtime.background import BackgroundTasks
+from quorate.core.runtime.backoff import Backoff
+
+from . import snapshots
+from .follower import Follower
+from .limits import BULK_S, within
+from .log_copy import LogCopy
+from .port import DatabaseProblem, Identity, LogDatabase
+
+log = logging.getLogger("quorate.consensus")
+
+IDLE_READ_S = 0.35  # between reads while nothing happens
+BUSY_READ_S = 0.005  # after a change, if the database does not notify. It then doubles
+ROW_BYTES = 256 * 1024  # a row ends with the command that reaches this size
+REPLAY_BYTES = 1 << 20  # the weight of the rows that a starting node applies, unless the snapshot is larger
+
+
+def new_identity(entropy: Entropy) -> Identity:
+    return Identity(entropy.token(ID_BYTES), entropy.token(32).hex())
+
+
+class SqlStore(StoreClient):
+    """Opens the database, tries until that works, calls `joined`, and closes it at the end.
+
+    Unless it `founds`, it makes no tables.
+    """
+
+    def __init__(
+        self,
+        *,
+        holder: Holder,
+        database: LogDatabase,
+        clock: Clock,
+        entropy: Entropy,
+        timing: Timing,
+        snapshot_after_bytes: int = REPLAY_BYTES,
+        joined: Callable[[Identity], None] = lambda identity: None,
+        founds: bool = True,
+    ) -> None:
+        self.database = database
+        self._follower = Follower(database, clock, timing, self._replaced)
+        super().__init__(
+            holder=holder, clock=clock, entropy=entropy, transport=None, timing=timing, machine=self._machine
+        )
+        self._creation = holder.creation
+        self._entropy = entropy
+        self._joined = joined
+        self._proposed = new_identity(entropy) if founds else None
+        self._replay_bytes = min(snapshot_after_bytes, REPLAY_BYTES)
+        self._idle_s = min(IDLE_READ_S, timing.keepalive_s)
+        self._cluster = b""
+        self._in_step = False  # the last exchange has worked, so requests are accepted
+        self._problems: dict[str, DatabaseProblem] = {}  # by kind of work, until that works again
+        self._proposals: deque[Propose] = deque()
+        self._readers: list[int] = []  # ids of barriers
+        self._keepalive: Keepalive | None = None
+        self._has_work, self._has_keepalive = asyncio.Event(), asyncio.Event()
+        self._read_at = self._changed_at = clock.monotonic()
+        self._read_due = -inf
+        self._compacting: asyncio.Task[None] | None = None
+        self.session.subscribe(lambda session, opened: self._find_leader())
+        self._tasks = BackgroundTasks(self._loop, self._fail)
+        self._tasks.start(self._keep_in_step())
+        self._tasks.start(self._keep_signing())
+        self._tick()
+
+    @property
+    def era(self) -> int:
+        """The era of this node's copy, and of its session."""
+        return self._follower.copy.era
+
+    @property
+    def problem(self) -> DatabaseProblem | None:
+        """What is wrong with the database now."""
+        return self._problems.get("read") or self._problems.get("append") or self._problems.get("sign")
+
+    # The Store port
+
+    def leads(self) -> bool:
+        return self._leader == self._name and self.session.valid()
+
+    def status(self) -> StoreStatus:
+        copy = self._follower.copy
+        return StoreStatus(
+            engine=self.database.engine,
+            role="stopped" if self._stopped else "leader" if self.leads() else "member",
+            leader=self._leader,
+            term=0,
+            commit_index=copy.n,
+            applied_index=copy.n,
+            revision=self._revision,
+            keys=len(copy.machine),
+            session=self.session.id,
+        )
+
+    def why_no_majority(self) -> str:
+        return self._described(self.problem or "no reply yet")
+
+    # For the client's half. A request is confirmed after its rows are applied, so the index of the response is always 0.
+
+    @property
+    def _machine(self) -> StoreMachine:
+        return self._follower.copy.machine
+
+    def _expect(self, command: bytes, decoded: Command) -> None:
+        self._follower.copy.applier.expect(command, decoded)
+
+    def _node_to_ask(self) -> str | None:
+        return self._name if self._in_step else None
+
+    def _cluster_id(self) -> bytes:
+        return self._cluster
+
+    def _serve(self, question: LeaderRequest, reply: Reply) -> None:
+        if isinstance(question, Propose):
+            self._proposals.append(question)
+        else:
+            self._readers.append(question.id)
+        self._has_work.set()
+
+    def _keep_alive(self, session: int) -> int:
+        self._keepalive = Keepalive(self._leader_client.new_id(), session)
+        self._has_keepalive.set()
+        return self._keepalive.id
+
+    def _disk_hangs(self) -> bool:
+        """A node that can only sign lets its session expire."""
+        return self._clock.monotonic() - self._read_at > self._timing.request_s + self._timing.busy_ttl_s
+
+    def _no_answer(self, copies: int) -> StoreError:
+        if copies:
+            return OutcomeUnknown(
+                f"{self.why_no_majority()}; the write may have happened, or may still happen"
+            )
+        return NoQuorum(f"{self.why_no_majority()}; nothing happened, retry later")
+
+    def _work(self, now: float) -> None:
+        """The tasks have timers of their own."""
+
+    # Appending and reading
+
+    async def _keep_in_step(self) -> None:
+        backoff = Backoff(self._idle_s / 16, self._idle_s * 2)
+        while True:
+            self._has_work.clear()
+            try:
+                await self._exchange()
+            except DatabaseProblem:
+                self._fall_behind()
+                await sleep(self._clock, backoff.next_s(self._entropy.random()))
+                continue
+            if not self._problems:
+                backoff.reset()
+            if not self._proposals and not self._has_work.is_set():
+                timer = self._clock.call_later(
+                    max(0.0, self._read_due - self._clock.monotonic()), self._hinted
+                )
+                try:
+                    await self._has_work.wait()
+                finally:
+                    timer.cancel()
+
+    def _hinted(self) -> None:
+        self._read_due = -inf
+        self._has_work.set()
+
+    async def _exchange(self) -> None:
+        """Append what waits, and apply all rows that were there when this began."""
+        readers, self._readers = self._readers, []
+        began_at, before = self._clock.monotonic(), self._follower.copy.n
+        # A deposed primary still replies to reads. A valid session shows that no new era is open, and so does a write.
+        appends = bool(self._proposals or (readers and not self.session.valid()))
+        if not (appends and await self._append()) or began_at >= self._read_due:
+            await self._read()
+        now = self._clock.monotonic()
+        if self._follower.copy.n != before or not self._in_step:
+            self._changed_at = now
+            self._find_leader()
+            self._compact_if_due()
+        if not self.database.notifies:
+            self._read_due = min(self._read_due, now + max(BUSY_READ_S, now - self._changed_at))
+        if appends or readers or self.session.valid():
+            self._freshness.confirmed(began_at, 0)
+        for number in readers:
+            self._barriers.answered(Confirmed(number, 0))
+        if not self._in_step:
+            self._in_step = True
+            self._writes.resend(now)
+            self._barriers.resend()
+
+    async def _append(self) -> bool:
+        sent, size_bytes = list[Propose](), 0
+        while self._proposals and size_bytes < ROW_BYTES:
+            sent.append(self._proposals.popleft())
+            size_bytes += len(sent[-1].command)
+        # Nothing shows that a file was overwritten with its backup, so its sessions begin at the clock.
+        begins = self.database.engine == "sqlite" and not self.session.valid()
+        try:
+            with self._doing("append"):
+                return await self._follower.append(
+                    [one.command for one in sent], self._follower.clock_us if begins else 0
+                )
+        except DatabaseProblem as problem:
+            if not problem.in_doubt:
+                self._proposals += sent
+            raise
+
+    async def _read(self) -> None:
+        with self._doing("read"):
+            if not self._cluster:
+                await self._join()
+            self._read_due = self._clock.monotonic() + self._idle_s
+            ended = await self._follower.read(self._cluster)
+        self._read_at = self._clock.monotonic()
+        self._read_due = min(self._read_due, self._follower.beats.due)
+        if ended:
+            self._expire(ended)
+
+    async def _join(self) -> None:
+        identity = await within(self._clock, BULK_S, self.database.open(self._proposed))
+        await within(self._clock, BULK_S, self.database.attend(self._name, self._creation, self._hinted))
+        self._cluster = identity.cluster
+        self._joined(identity)
+
+    def _expire(self, sessions: list[int]) -> None:
+        if "append" not in self._problems:
+            log.warning(
+                "%s has died, or has not renewed its session. The names registered there are released, and the singletons "
+                "start on other nodes",
+                ", ".join(one.holder for one in self._machine.sessions() if one.id in sessions),
+            )
+        self._proposals.appendleft(Propose(0, encode(ExpireSessions(tuple(sessions)))))
+
+    def _fall_behind(self) -> None:
+        """Give back what was not sent. All that still waits when the database works again is sent then."""
+        self._in_step = False
+        self._readers.clear()
+        while self._proposals:
+            self._writes.refused(self._name, Refused(self._proposals.pop().id, RefusalReason.STOPPED, ""))
+
+    async def _replaced(self, before: LogCopy) -> None:
+        self._follower.copy.show(self.on_applied, self.on_swept)
+        await self.on_restored(before.machine)
+
+    def _find_leader(self) -> None:
+        own, leader = self.session.id, None
+        if own and (sessions := self._machine.sessions()):
+            oldest = sessions[0]
+            leader = oldest.holder if oldest.holder != self._name or oldest.id == own else None
+        if leader != self._leader:
+            self._leader = leader
+            self._leader_subscribers.tell(leader)
+
+    def _compact_if_due(self) -> None:
+        copy, before = self._follower.copy, self._follower.snapshot
+
+        async def compact(captured: snapshots.Captured) -> None:
+            with suppress(DatabaseProblem), self._doing("compact"):
+                await snapshots.compact(self.database, self._clock, self._entropy, captured, before)
+            self._hinted()
+
+        due = copy.weight >= max(self._replay_bytes, before.size_bytes)
+        if due and self.leads() and (self._compacting is None or self._compacting.done()):
+            copy.weight = 0
+            self._compacting = self._tasks.start(compact(snapshots.capture(copy)))
+
+    # The session
+
+    async def _keep_signing(self) -> None:
+        limit_s = self._timing.busy_ttl_s / 2  # so that a new connection can still save the session
+        for beat in count(1):
+            await self._has_keepalive.wait()
+            self._has_keepalive.clear()
+            keepalive = self._keepalive
+            assert keepalive is not None
+            with suppress(DatabaseProblem), self._doing("sign"):
+                if await within(self._clock, limit_s, self.database.sign(self.era, keepalive.session, beat)):
+                    self._keeper.confirmed(keepalive.id)
+
+    # Problems, and the end
+
+    @contextmanager
+    def _doing(self, work: str) -> Iterator[None]:
+        """Record how one kind of work goes, and log a problem when it is new."""
+        try:
+            yield
+        except DatabaseProblem as problem:
+            if str(problem) not in map(str, self._problems.values()):
+                log.warning("%s: %s", self._name, self._described(problem))
+            self._problems[work] = problem
+            raise
+        self._problems.pop(work, None)
+
+    def _described(self, problem: object) -> str:
+        where = self.database.where
+        return str(problem) if where in str(problem) else f"the store in {where} cannot be used: {problem}"
+
+    def _end(self, reason: StoreError) -> None:
+        super()._end(reason)
+        self._follower.copy.applier.stop()
+        self._tasks.cancel()
+
+    async def _finish(self) -> None:
+        await self._tasks.close()
+        await self.database.close()
