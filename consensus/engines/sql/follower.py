@@ -17,7 +17,7 @@ from .beats import Beats
 from .eras import Eras, Step, next_era
 from .limits import within
 from .log_copy import LogCopy
-from .port import NO_SNAPSHOT, DatabaseProblem, LogDatabase, Row, View
+from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, LogDatabase, Row, View
 from .rows import batch_of, damaged
 
 log = logging.getLogger("quorate.consensus")
@@ -73,10 +73,7 @@ class Follower:
             asked, began_at = copy.machine.sessions(), self._clock.monotonic()
             view = await self._ask(self._database.read(copy.n, asked))
             ended_at = self._clock.monotonic()
-            if view.cluster != cluster:
-                raise StoreStopped(
-                    f"the store in {self._database.where} was replaced by that of another cluster. Restart this node"
-                )
+            self._require_cluster(cluster, view)
             if not copy.is_continued_by(view):
                 if loaded == (view.era, view.current, view.snapshot):
                     raise damaged(f"the log does not continue after row {copy.n}")
@@ -97,6 +94,16 @@ class Follower:
                 return [one.id for one in living if one.id in late or one.id in view.dead]
             before, self.copy, self._aside, self._lost = self.copy, copy, None, False
             await self._replaced(before)
+
+    def _require_cluster(self, cluster: bytes, view: View) -> None:
+        if view.cluster != cluster:
+            raise StoreStopped(
+                f"the store in {self._database.where} was replaced by that of another cluster. Restart this node"
+            )
+        if cluster.startswith(COPY_MARK) and view.snapshot == NO_SNAPSHOT:
+            raise DatabaseProblem(
+                "`quorate store copy` has not completed it: repeat that command", lasting=True
+            )
 
     def _note_loss(self, copy: LogCopy, view: View) -> None:
         if copy is self.copy and not self._lost and copy.is_contradicted_by(view):

@@ -16,6 +16,7 @@ from quorate.consensus.errors import StoreError
 from quorate.consensus.store import SessionInfo
 
 FORMAT = 1
+COPY_MARK = b"copy\0\0"  # begins the id of a cluster that is a copy. It is complete once it has a snapshot
 READ_ROWS = 500  # of one read, at most
 READ_BYTES = 1 << 20  # a read ends with the row that reaches this size
 TRIM_ROWS = 1000  # of the log, that one call deletes

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from .port import DatabaseProblem
 
@@ -32,9 +33,6 @@ LASTING = (
     sqlite3.SQLITE_CORRUPT,
     sqlite3.SQLITE_ERROR,
 )
-
-# SQLite counts its locks for the whole process. A forked child inherits the counts without the locks, and would damage the file.
-_OPEN: dict[sqlite3.Connection, tuple[Path, int]] = {}
 
 
 class SqliteConnection:
@@ -55,6 +53,8 @@ class SqliteConnection:
         self._queue: SimpleQueue[tuple[Work[Any] | None, Future[Any]]] | None = None
         self._database: sqlite3.Connection | None = None
         self.inode = 0
+        self.in_use = threading.Lock()
+        _FORKS.add(self)
 
     async def run(self, work: Work[T]) -> T:
         """Run `work` after all earlier ones, and commit. It is repeated while the file is locked. Raises `DatabaseProblem`."""
@@ -79,13 +79,14 @@ class SqliteConnection:
             try:
                 work, done = queue.get(timeout=None if self._look is None else LOOK_S)
             except Empty:
-                if self._look is not None and self._database is not None:
-                    with suppress(sqlite3.Error):  # the next statement reports it
+                with self.in_use, suppress(sqlite3.Error):  # the next statement reports it
+                    if self._look is not None and self._database is not None:
                         self._look(self._database)
                 continue
             wanted = done.set_running_or_notify_cancel()
             if work is None:
-                self._disconnect()
+                with self.in_use:
+                    self.disconnect()
                 return done.set_result(None) if wanted else None
             if wanted:
                 try:
@@ -97,7 +98,7 @@ class SqliteConnection:
         until = time.monotonic() + LOCKED_S
         while True:
             try:
-                with self._connected() as database:
+                with self.in_use, self._connected() as database:
                     result = work(database)
                 self._require_same_file(in_doubt=True)
                 return result
@@ -116,25 +117,22 @@ class SqliteConnection:
                 time.sleep(RETRY_S)
 
     def _connected(self) -> sqlite3.Connection:
+        if self.inode:
+            self._require_same_file(in_doubt=False)
         if self._database is None:
-            if any(path == self._path and process != os.getpid() for path, process in list(_OPEN.values())):
-                raise DatabaseProblem(
-                    "this process was forked while its parent had the file open, which SQLite does not allow. Start nodes "
-                    "after the fork",
-                    lasting=True,
-                )
-            self._prepare()
-            self.inode = self._path.stat().st_ino
+            if not self.inode:
+                self._prepare()
+                self.inode = self._path.stat().st_ino
             address = f"{self._path.as_uri()}?mode=rw"
-            self._database = sqlite3.connect(address, uri=True, timeout=0, isolation_level=None)
-            _OPEN[self._database] = self._path, os.getpid()
+            self._database = sqlite3.connect(
+                address, uri=True, timeout=0, isolation_level=None, check_same_thread=False
+            )
             try:
                 self._database.execute(f"PRAGMA synchronous = {'FULL' if self._synced else 'NORMAL'}")
                 self._database.execute(f"PRAGMA fullfsync = {sys.platform == 'darwin'}")
             except sqlite3.Error:
-                self._disconnect()
+                self.disconnect()
                 raise
-        self._require_same_file(in_doubt=False)
         return self._database
 
     def _require_same_file(self, *, in_doubt: bool) -> None:
@@ -147,8 +145,34 @@ class SqliteConnection:
             lasting=True,
         )
 
-    def _disconnect(self) -> None:
+    def disconnect(self) -> None:
         if self._database is not None:
             self._database.close()
-            del _OPEN[self._database]
             self._database = None
+
+
+class _Forks:
+    """Closes all connections for a fork. A child would inherit SQLite's record of its locks, but not the locks."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._all = WeakSet[SqliteConnection]()
+        os.register_at_fork(before=self._before, after_in_parent=self._after, after_in_child=self._after)
+
+    def add(self, connection: SqliteConnection) -> None:
+        with self._lock:
+            self._all.add(connection)
+
+    def _before(self) -> None:
+        self._lock.acquire()
+        for connection in self._all:
+            connection.in_use.acquire()
+            connection.disconnect()
+
+    def _after(self) -> None:
+        for connection in self._all:
+            connection.in_use.release()
+        self._lock.release()
+
+
+_FORKS = _Forks()

@@ -65,4 +65,5 @@ class NodeLocks:
             (life, descriptor), self._own = self._own, None
             LIFELINES.discard(descriptor)
             os.close(descriptor)
-            self.forget([life])
+            with suppress(OSError):
+                (self._folder / life).unlink()

@@ -40,6 +40,7 @@ from .port import DatabaseProblem, Identity, LogDatabase
 
 log = logging.getLogger("quorate.consensus")
 
+CLIENT = "client-"  # begins the names of `connect` and the commands, which lead only if no other node runs
 IDLE_READ_S = 0.35  # between reads while nothing happens
 BUSY_READ_S = 0.005  # after a change, if the database does not notify. It then doubles
 ROW_BYTES = 256 * 1024  # a row ends with the command that reaches this size
@@ -116,7 +117,7 @@ class SqlStore(StoreClient):
             engine=self.database.engine,
             role="stopped" if self._stopped else "leader" if self.leads() else "member",
             leader=self._leader,
-            term=0,
+            term=1,
             commit_index=copy.n,
             applied_index=copy.n,
             revision=self._revision,
@@ -180,7 +181,7 @@ class SqlStore(StoreClient):
                 self._fall_behind()
                 await sleep(self._clock, backoff.next_s(self._entropy.random()))
                 continue
-            if not self._problems:
+            if self.problem is None:
                 backoff.reset()
             if not self._proposals and not self._has_work.is_set():
                 timer = self._clock.call_later(
@@ -276,7 +277,7 @@ class SqlStore(StoreClient):
     def _find_leader(self) -> None:
         own, leader = self.session.id, None
         if own and (sessions := self._machine.sessions()):
-            oldest = sessions[0]
+            oldest = next((one for one in sessions if not one.holder.startswith(CLIENT)), sessions[0])
             leader = oldest.holder if oldest.holder != self._name or oldest.id == own else None
         if leader != self._leader:
             self._leader = leader

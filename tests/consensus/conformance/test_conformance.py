@@ -5,18 +5,20 @@ import pytest
 from tests.consensus.engines.etcd.engine import ETCD
 from tests.consensus.engines.memory.cluster import MEMORY
 from tests.consensus.engines.raft.engine import MEMBER, PYSYNCOBJ, RAFT
+from tests.consensus.engines.sql.engine import POSTGRES, SIMULATED, SQLITE
 from tests.support import run
 
 from .conformance import Case, Engine, suite
 
-ENGINES = [MEMORY, RAFT, MEMBER, PYSYNCOBJ, ETCD]
+REAL = [ETCD, SQLITE, POSTGRES]
+ENGINES = [MEMORY, RAFT, MEMBER, PYSYNCOBJ, SIMULATED, *REAL]
 
 
 @pytest.mark.parametrize(
     ("engine", "case"),
     [
         pytest.param(
-            engine, case, id=f"{engine.name}-{case.name}", marks=[pytest.mark.long] * (engine is ETCD)
+            engine, case, id=f"{engine.name}-{case.name}", marks=[pytest.mark.long] * (engine in REAL)
         )
         for engine in ENGINES
         for case in suite(engine)

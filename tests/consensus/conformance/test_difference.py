@@ -16,6 +16,7 @@ from quorate.consensus import Compare, Delete, Event, Get, KeyValue, Op, Put, Se
 from tests.consensus.engines.etcd.engine import PATIENT_ETCD
 from tests.consensus.engines.memory.cluster import MEMORY
 from tests.consensus.engines.raft.engine import MEMBER, PYSYNCOBJ, RAFT
+from tests.consensus.engines.sql.engine import POSTGRES, SIMULATED, SQLITE
 
 from .conformance import Cluster, Engine
 
@@ -193,3 +194,10 @@ def test_the_built_in_engines_answer_alike(half: int) -> None:
 @pytest.mark.long
 def test_etcd_answers_like_them(half: int) -> None:
     alike(PATIENT_ETCD)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.parametrize("engine", [SIMULATED, SQLITE, POSTGRES], ids=lambda engine: engine.name)
+def test_a_database_answers_like_them(engine):
+    alike(engine)
