@@ -306,7 +306,8 @@ class Store(Protocol):
         """Call `callback` with every later change of this node's copy to keys with this prefix, in order of revisions.
 
         If this node was far behind and received a snapshot, the differences are delivered as events. They cover every
-        key that differs, but intermediate values may be missing.
+        key that differs, but intermediate values may be missing. After a database has lost writes, a key may go back to
+        an earlier `mod_revision`; the revisions of the events still grow.
         """
         ...
 

@@ -20,9 +20,10 @@ from .mutant import Group, Mutant
 from .processes import PROCESSES
 from .raft import RAFT
 from .registry import REGISTRY
+from .sql import SQL
 from .trial import Trial
 
-GROUPS = (RAFT, PROCESSES, REGISTRY)
+GROUPS = (RAFT, PROCESSES, REGISTRY, SQL)
 JOBS_LIMIT = 8  # of them at a time, unless told otherwise
 
 
