@@ -123,7 +123,7 @@ class LowLevel:
     def link_problem(self, node: str) -> LinkError | None:
         """Why the last dial of a node has failed, if it has."""
         problems = {} if self.links is None else self.links.problems()
-        return problems.get(str(NodeName.parse(node).address)) if problems else None
+        return problems.get(str(NodeName.parse(node, own=True).address)) if problems else None
 
     def link_forbidden(self, node: str) -> LinkError | None:
         """Why a topology does not allow a link with a node, if that is known."""

@@ -1,11 +1,12 @@
 """How a node finds its cluster, and the store that it shares with it.
 
 With the built-in store, a node with a data directory has a replica. Without one, it is a member, which uses the replicas of
-others. A node that is alone and has no data directory keeps its store in memory.
+others. A node that is alone and has no data directory keeps its store in memory. With etcd or a database, all nodes
+are alike, and find each other there.
 """
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
@@ -25,6 +26,9 @@ from quorate.consensus import (
 from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress, without_password
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
 from quorate.consensus.engines.pysyncobj.library import require_library
+from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.port import Identity, LogDatabase
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.raft import Raft
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.storage.session_file import SessionFile
@@ -46,7 +50,7 @@ from quorate.registry.states.voters import Replicas
 log = logging.getLogger("quorate.consensus")
 
 AnyStore = MemoryStore | RaftStore | MemberStore | Store
-Engine = Literal["raft", "pysyncobj", "memory"] | EtcdAddress
+Engine = Literal["raft", "pysyncobj", "memory", "sql"] | EtcdAddress
 Role = Literal["voter", "member"]
 _SHARED, _NAMES, _PACE = "shared store", "names in", "election"  # features, or how they begin
 REPLICATED = {
@@ -60,7 +64,7 @@ class StoreSetup:
     """How a node takes part in its store.
 
     It finds its cluster through `contacts`. It `keeps_log` if it has a replica, and `joins` if it looks for a store that others have.
-    A member may also know nodes of its cluster by their `addresses` alone.
+    A member may also know nodes of its cluster by their `addresses` alone. The engine "sql" has a `database`.
     """
 
     engine: Engine
@@ -69,6 +73,12 @@ class StoreSetup:
     keeps_log: bool
     joins: bool
     addresses: tuple[str, ...] = ()
+    database: LogDatabase | None = None
+
+    @property
+    def external(self) -> bool:
+        """Whether the store is outside the nodes, so that it needs no links."""
+        return self.database is not None or isinstance(self.engine, EtcdAddress)
 
     @property
     def shared(self) -> bool:
@@ -79,7 +89,7 @@ class StoreSetup:
 def store_setup(
     name: str,
     *,
-    store: str,
+    store: str | LogDatabase,
     role: str | None,
     voters: Sequence[str] | int,
     cluster: Sequence[str],
@@ -90,6 +100,8 @@ def store_setup(
     """What these arguments of a node mean together. Raises `ConfigError`."""
     names, addresses = _names_and_addresses(name, listed_nodes("cluster", cluster))
     plan, contacts = _planned(name, voters, names)
+    database = database_at(store) if isinstance(store, str) else store
+    store = store if database is None else database
     engine = chosen_engine(store, voters, cluster)
     replicated = engine in REPLICATED
     keeps_log = has_directory and replicated
@@ -100,14 +112,17 @@ def store_setup(
             f"write app@{addresses[0]} instead of {addresses[0]}"
         )
     joins = (
-        bool({*contacts, *addresses} - {name}) or isinstance(engine, EtcdAddress) or (finds and not keeps_log)
+        bool({*contacts, *addresses} - {name})
+        or isinstance(engine, EtcdAddress)
+        or database is not None
+        or (finds and not keeps_log)
     )
     if role not in (None, "voter", "member"):
         raise ConfigError(
             f"role must be voter or member, not {role!r}. What a node is for belongs in `roles`"
         )
     if role == "voter" and not replicated:
-        raise ConfigError(f"{name} cannot be a voter, because its store is {without_password(store)}")
+        raise ConfigError(f"{name} cannot be a voter, because its store is {_shown(store)}")
     if role == "member" and keeps_log:
         raise ConfigError(f"{name} is a member, which keeps no log: start it without a data directory")
     if role == "member" and name in contacts:
@@ -134,10 +149,16 @@ def store_setup(
             f"{name} finds other nodes by discovery, and keeps the log: use cluster= or voters= to name the nodes that found "
             "the cluster (on the command line: --cluster or --voters)"
         )
-    return StoreSetup(engine, replace(plan, join_only=join_only), contacts, keeps_log, joins, addresses)
+    return StoreSetup(
+        engine, replace(plan, join_only=join_only), contacts, keeps_log, joins, addresses, database
+    )
 
 
-def chosen_engine(store: str, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
+def _shown(store: str | LogDatabase) -> str:
+    return without_password(store) if isinstance(store, str) else store.where
+
+
+def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
     """What the argument `store` of a node means. Raises `ConfigError`."""
     if store == "pysyncobj":
         if isinstance(voters, int):
@@ -148,18 +169,18 @@ def chosen_engine(store: str, voters: Sequence[str] | int, cluster: Sequence[str
         return "pysyncobj"
     if store == "raft":
         return "raft"
-    etcd = etcd_at(store)
-    if etcd is None and store != "memory":
+    etcd = etcd_at(store) if isinstance(store, str) else None
+    if isinstance(store, str) and etcd is None and store != "memory":
         raise ConfigError(
             f"unknown store {without_password(store)!r}: use raft, memory, pysyncobj, or an address such as "
-            "etcd://10.0.0.1:2379/name"
+            "etcd://10.0.0.1:2379/name, postgresql://db/app or sqlite://quorate.db"
         )
     if voters or cluster:
         what = "voters" if voters else "cluster"
         raise ConfigError(
-            f"{what} is for the built-in store, so it cannot be used with store={without_password(store)!r}"
+            f"{what} is for the built-in store, so it cannot be used with store={_shown(store)!r}"
         )
-    return etcd or "memory"
+    return etcd or ("memory" if store == "memory" else "sql")
 
 
 def etcd_at(text: str) -> EtcdAddress | None:
@@ -188,6 +209,8 @@ def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
     engine = setup.engine
     pace = f"{_PACE} {timing.election_s:g} s, session {timing.session_ttl_s:g} s"
     where = f"etcd at {engine.prefix.decode()}" if isinstance(engine, EtcdAddress) else "the cluster itself"
+    if setup.database is not None:
+        where = "a database"  # nodes may know it by different addresses
     return frozenset({pace, RAFT_CLOCK, LEAVING, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
 
 
@@ -204,7 +227,7 @@ def warn_of_peer(name: str, own: frozenset[str], peer: Peer, setup: StoreSetup) 
             peer.name,
             name,
         )
-    if (setup.contacts or setup.keeps_log) and _PACE in missing:
+    if (setup.contacts or setup.keeps_log or setup.engine == "sql") and _PACE in missing:
         log.warning(
             "%s has another preset (or timing) than %s. All nodes of a cluster need the same one, or they take each other "
             "for dead",
@@ -266,6 +289,7 @@ async def open_store(
     """Open the store of a node that is open. Raises `DataDirError` and its subclasses."""
     runtime, engine, contacts = node.runtime, setup.engine, setup.contacts
     store: RaftStore | MemberStore
+    assert engine != "sql", "see `sql_store`"
     if isinstance(engine, EtcdAddress):
         etcd = ",".join(engine.members).encode() + engine.prefix
         record = SessionFile(data_dir, etcd) if data_dir is not None else None
@@ -303,6 +327,28 @@ async def open_store(
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
+
+
+def sql_store(
+    node: ProcessNode,
+    database: LogDatabase,
+    timing: Timing,
+    snapshot_after_bytes: int,
+    joined: Callable[[Identity], None],
+    *,
+    founds: bool,
+) -> SqlStore:
+    """The store in a database. It connects in the background, and calls `joined` before it opens a session."""
+    return SqlStore(
+        holder=Holder(node.name, node.creation),
+        database=database,
+        clock=node.runtime.clock,
+        entropy=node.runtime.entropy,
+        timing=timing,
+        snapshot_after_bytes=snapshot_after_bytes,
+        joined=joined,
+        founds=founds,
+    )
 
 
 def replicas_of(node: ProcessNode, store: Store) -> Replicas:

@@ -31,7 +31,8 @@ from quorate.consensus import (
     open_data_dir,
 )
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.consensus.engines.etcd.address import EtcdAddress
+from quorate.consensus.engines.sql.port import Identity, LogDatabase
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.storage.set_aside import cluster_left, set_aside_if_decided
 from quorate.core import (
     AdminClient,
@@ -43,6 +44,7 @@ from quorate.core import (
     GenServer,
     Lane,
     LinkConfig,
+    LinkError,
     LinkListener,
     Links,
     LinkStats,
@@ -54,7 +56,7 @@ from quorate.core import (
     Runtime,
     timeout,
 )
-from quorate.core.authentication.cookie import Cookie, report_exposure
+from quorate.core.authentication.cookie import Cookie, keys_of, report_exposure
 from quorate.core.authentication.tls import TLSArgument
 from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
@@ -80,20 +82,22 @@ from .cluster_store import (
     Role,
     open_store,
     replicas_of,
+    sql_store,
     warn_of_peer,
 )
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
 from .monitoring.vitals import Vitals, vitals_of
 from .node_config import NodeConfig
+from .node_name import own_name
 from .operations import inspection
 from .operations.operations import Operations
-from .outage import Outage, credentials_refused, until_available, what_is_missing
+from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
 from .presets import Preset
 from .rejoining import SecondCluster, heal
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
-from .watchdog.keeper import WatchdogKeeper
+from .watchdog.keeper import WatchdogKeeper, watchdog_of
 
 log = logging.getLogger("quorate.node")
 
@@ -106,10 +110,12 @@ class Node(ProcessNode):
     """One node of a cluster.
 
     * `name`: `app@host:port`, the node's name in the cluster and the address where it listens. Without a port, a node that
-      has no data directory listens on any free one, and `Node.name` has it when the node is open.
+      has no data directory listens on any free one, and `Node.name` has it when the node is open. With a database as its
+      store, a node needs no name: it takes a random one, with the address from which it reaches the database.
     * `cookie`: the secret that all nodes of the cluster share; under 16 characters, it is logged as guessable.
       A list of two while it is rotated. Without it, the node reads the cookie as the `quorate` command does: from
-      `cookie_file`, else from `QUORATE_COOKIE`, else from `~/.quorate.cookie`, which is created on first use.
+      `cookie_file`, else from `QUORATE_COOKIE`, else from `~/.quorate.cookie`, which is created on first use. With a
+      database as the store, the last is replaced by a random cookie that is kept there.
     * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
@@ -118,19 +124,20 @@ class Node(ProcessNode):
       For a node without a data directory, their addresses (`host:port`) are enough.
       Without `voters` and `cluster`, a node is a cluster of its own, which others may join if it has a data directory.
     * `join_only`: never found a cluster. With an empty data directory, the node waits for its cluster, however long that is out of
-      reach. Set it on all nodes after the cluster's first start.
+      reach. Set it on all nodes after the cluster's first start. With a database, the node makes no tables.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
       memory.
     * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
       The default follows from `data_dir`. With a role, arguments that do not fit it are an error.
-    * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. See
-      `docs/stores.md` for the others.
-      `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"` is an etcd cluster, and all nodes with the same address share it.
+    * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. All nodes with
+      the same address share a store: `"postgresql://db/app"`, `"sqlite://quorate.db"` (on one machine), or
+      `"etcd://10.0.0.1:2379,10.0.0.2:2379/billing"`. The node opens also while that is away, and joins later. It closes a
+      `LogDatabase` that it is given. The default is `"raft"` with a name, and `QUORATE_STORE` without. See `docs/stores.md`.
     * `states`: where `Durable` classes keep their state, if not in the store: `"voters"` (on their disks), `"postgresql://db/app"`,
       `"redis://cache"`, `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/stores.md`.
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
-      with etcd, where nodes find each other in the store.
+      with etcd or a database, where nodes find each other in the store.
     * `exports`: classes that other nodes may start here, and message types. A singleton runs only on nodes that export
       its class.
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
@@ -139,11 +146,12 @@ class Node(ProcessNode):
     * `roles`, `zone`, `version`, `tags`: for placement (`docs/deploy.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, a `Topology`,
-      or a function `allows(here, there)`. See `docs/deploy.md`.
+      or a function `allows(here, there)`. With `"none"`, it opens no port, and its name gets a suffix and the port 0.
+      See `docs/deploy.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
-      when its session has expired (`docs/deploy.md`).
+      when its session has expired (`docs/deploy.md`). SQLite needs none, so none is started.
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
@@ -172,7 +180,7 @@ class Node(ProcessNode):
 
     def __init__(
         self,
-        name: str,
+        name: str | None = None,
         *,
         cookie: Cookie | None = None,
         tls: TLSArgument = None,
@@ -180,7 +188,7 @@ class Node(ProcessNode):
         cluster: Sequence[str] = (),
         data_dir: str | Path | None = None,
         role: Role | None = None,
-        store: str = "raft",
+        store: str | LogDatabase | None = None,
         states: str | StateStore | None = None,
         seeds: Sequence[str] = (),
         discovery: Discovery | None = None,
@@ -230,10 +238,13 @@ class Node(ProcessNode):
             runtime=runtime,
             join_only=join_only,
         )
-        super().__init__(name, runtime=runtime or real_runtime(data_dir), creation=1, config=processes)
+        self._cookie = settings.cookie
+        super().__init__(
+            settings.name, runtime=runtime or real_runtime(data_dir), creation=1, config=processes
+        )
         self._own_disk = self.runtime.disk if runtime is None else None
         self._tune_gc = tune_gc and runtime is None
-        if settings.tls is not None:
+        if settings.tls is not None and name is not None:
             settings.tls.use_for(name)
         self._states = (
             None if settings.on_voters else state_store(states) if isinstance(states, str) else states
@@ -283,13 +294,25 @@ class Node(ProcessNode):
         """The singletons of the cluster: `get`, `move`, `status`."""
         return self._part(self._singletons)
 
+    @property
+    def alone(self) -> bool:
+        """Whether the store is in this node's own memory, although `store="memory"` was not asked for."""
+        return not self._settings.setup.shared and self._settings.setup.engine != "memory"
+
     def link_stats(self) -> dict[str, LinkStats]:
         """The traffic on each link, by the name of its peer."""
         return self._part(self._layer).stats()
 
     def admin_client(self, address: str) -> AdminClient:
-        """A client with this node's credentials, which asks the node at `address` as the command line does."""
-        return AdminClient(self.runtime, address, self._settings.cookie, tls=self._settings.tls)
+        """A client with this node's credentials, which asks the node at `address` as the command line does.
+
+        Raises `LinkError` while the node has no cookie.
+        """
+        if self._cookie is None:
+            raise LinkError(
+                f"{self.name} has got no cookie from its store, so it cannot connect to {address}"
+            )
+        return AdminClient(self.runtime, address, self._cookie, tls=self._settings.tls)
 
     def hybrid_time(self) -> int:
         """A timestamp that is higher than all earlier ones of this node, and of nodes whose messages it has received since.
@@ -348,15 +371,16 @@ class Node(ProcessNode):
             raise
 
     async def ready(self, *, timeout_s: float = 60.0) -> None:
-        """Wait until names and singletons are available: a majority of the voters responds, and the session is open.
+        """Wait until names and singletons are available: the store responds, and the session is open.
 
         Raises `NoQuorum` after `timeout_s` seconds; its message says what is missing. Raises `CookieMismatch` or
         `TLSMismatch` as soon as that is the problem with all other nodes in `voters` and `cluster`. If the node fails
-        meanwhile, raises the error that `failed` returns.
+        meanwhile, raises the error that `failed` returns. Raises `DatabaseProblem`, a `StoreError`, as soon as waiting
+        for a database cannot help, as with a wrong password.
         """
         try:
             async with timeout(self.runtime.clock, timeout_s):
-                await until_available(self.store.session, self.runtime.clock, self._why_never_ready)
+                await until_available(self.store, self.runtime.clock, self._why_never_ready)
         except TimeoutError:
             raise NoQuorum(
                 f"{self.name} is not ready after {timeout_s:g} s: {self._why_not_ready()}"
@@ -365,7 +389,7 @@ class Node(ProcessNode):
     def _why_never_ready(self) -> Exception | None:
         problems = {} if self._layer is None else self._layer.problems()
         others = [name for name in self._settings.contacts if name != self.name]
-        return self._failed or credentials_refused(others, problems)
+        return self._failed or lasting_problem(self.store) or credentials_refused(others, problems)
 
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
@@ -492,6 +516,9 @@ class Node(ProcessNode):
     async def _open_links(self) -> Links:
         """Start the kernel and the links. From then on, the node's name has its port."""
         settings = self._settings
+        self.name, listens = await own_name(settings, self.runtime)
+        if settings.tls is not None and listens and not settings.named:
+            settings.tls.use_for(self.name)
         self._layer = links = Links(
             self.runtime,
             name=self.name,
@@ -500,27 +527,33 @@ class Node(ProcessNode):
             tls=settings.tls,
             listener=cast(LinkListener, self),  # a subclass may override what it forwards to `lowlevel`
             seeds=settings.seeds,
-            # Nodes that share an etcd find each other there.
-            discovery=None if isinstance(settings.setup.engine, EtcdAddress) else settings.discovery,
+            discovery=None if settings.setup.external else settings.discovery,
             config=settings.links,
             features=settings.features,
             on_demand=settings.hidden or (not settings.setup.keeps_log and settings.setup.joins),
             policy=self._topology,
+            listens=listens,
         )
         if self._data_dir is not None:
             links.set_left(cluster_left(self._data_dir))
         self.attach(links)
         await super().open()
         self._topology.here = replace(self._topology.here, name=self.name)
-        report_exposure(
-            settings.cookie, self.name, settings.links.listen_host or NodeName.parse(self.name).host
-        )
-        if settings.in_clear:
+        if listens and settings.cookie is not None:
+            report_exposure(
+                settings.cookie, self.name, settings.links.listen_host or NodeName.parse(self.name).host
+            )
+        if listens and settings.in_clear:
             warn_of_clear_text(self.name, settings.links.listen_host)
         return links
 
     async def _open_store(self, links: Links) -> AnyStore:
         setup, timing = self._settings.setup, self._settings.timing
+        if setup.database is not None:
+            founds = not setup.plan.join_only
+            return sql_store(
+                self, setup.database, timing, self._settings.snapshot_after_bytes, self._joined, founds=founds
+            )
         try:
             return await open_store(
                 self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
@@ -531,17 +564,24 @@ class Node(ProcessNode):
             self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
         )
 
+    def _joined(self, identity: Identity) -> None:
+        links = self._part(self._layer)
+        links.join(identity.cluster)
+        if self._settings.cookie is None:
+            self._cookie = keys_of(identity.cookie)
+            links.set_cookie(self._cookie)
+
     def _follow_store(self, store: AnyStore, links: Links) -> None:
         """Start the parts that react to the store's members, session and failure."""
         settings, clock = self._settings, self.runtime.clock
         replicas = store.replicas if isinstance(store, MemberStore) else tuple
         self._topology.start(links, Members(store, self.kernel.codec), replicas)
         store.subscribe_failure(self._has_failed)
-        if isinstance(store, StoreClient):
+        if isinstance(store, StoreClient) and not isinstance(store, SqlStore):
             self._second_cluster = SecondCluster(self.name, store, self._data_dir)
             links.on_other_cluster = self._second_cluster.met
-            if settings.watchdog:
-                self._watchdog = WatchdogKeeper(self.name, store, settings.cookie, settings.tls, clock)
+        if isinstance(store, StoreClient) and settings.watchdog:
+            self._watchdog = watchdog_of(self.name, store, settings.cookie, settings.tls, clock)
         why = partial(self._why_not_ready, briefly=True)  # the links log their problems themselves
         self._outage = Outage(self.name, clock, store.session, why)
 

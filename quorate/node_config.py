@@ -1,5 +1,6 @@
 """Checks the arguments of a `Node`, and holds what they mean."""
 
+import logging
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -7,8 +8,9 @@ from pathlib import Path
 from typing import Any, Self
 
 from quorate.consensus import MESSAGE_LIMIT_BYTES, Timing
+from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, CookieError, Discovery, LinkConfig, RealEntropy, Runtime
-from quorate.core.authentication.cookie import Cookie, Keys, keys_of, resolve_cookie
+from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, keys_of, resolve_cookie
 from quorate.core.authentication.tls import TLS, TLSArgument, checked_tls
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import Labels, StateStore
@@ -18,12 +20,20 @@ from .presets import Preset, times_of
 from .topology.policy import Rule, Topology
 from .watchdog.keeper import require_watchable
 
+log = logging.getLogger("quorate.node")
+
+STORE_VARIABLE = "QUORATE_STORE"
+UNNAMED = "node@127.0.0.1"  # until the node is open
+_DATABASES = "postgresql://db/app, or sqlite://quorate.db for the processes of one machine"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """The settings of a node, which never change. `Node` describes the arguments from which they follow."""
 
-    cookie: Keys
+    name: str  # see `node_name.py` for that of the open node
+    named: bool
+    cookie: Keys | None  # None: that of the database, if there is one
     tls: TLS | None
     in_clear: bool  # others could read the traffic; a simulated network has no eavesdroppers
     has_directory: bool
@@ -53,7 +63,7 @@ class NodeConfig:
     @classmethod
     def checked(
         cls,
-        name: str,
+        name: str | None,
         *,
         cookie: Cookie | None,
         cookie_file: str | Path | None,
@@ -62,7 +72,7 @@ class NodeConfig:
         cluster: Sequence[str],
         data_dir: str | Path | None,
         role: Role | None,
-        store: str,
+        store: str | LogDatabase | None,
         states: str | StateStore | None,
         seeds: Sequence[str],
         discovery: Discovery | None,
@@ -80,7 +90,12 @@ class NodeConfig:
         join_only: bool,
     ) -> Self:
         """Raises `ConfigError`."""
-        keys, secured = _keys(cookie, cookie_file), checked_tls(tls)
+        secured, policy = checked_tls(tls), Topology.of(topology)
+        if name is None and (voters or cluster or data_dir is not None):
+            raise ConfigError(
+                "a node with voters, cluster or data_dir needs a name, such as app@10.0.0.1:9101"
+            )
+        named, name = name is not None, UNNAMED if name is None else name
         if not isinstance(data_dir, str | Path | None):
             raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
         if isinstance(exports, type):
@@ -89,10 +104,10 @@ class NodeConfig:
             raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
         if snapshot_after_bytes < 1:
             raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {snapshot_after_bytes}")
-        has_directory = data_dir is not None or (runtime is not None and runtime.disk is not None)
+        has_directory = data_dir is not None or (named and runtime is not None and runtime.disk is not None)
         setup = store_setup(
             name,
-            store=store,
+            store=_store(store, named=named),
             role=role,
             voters=voters,
             cluster=cluster,
@@ -100,15 +115,28 @@ class NodeConfig:
             discovers=discovery is not None,
             join_only=join_only,
         )
+        if not policy.listens:
+            _require_no_links(setup, dials=bool(seeds) or discovery is not None)
+        if not named and (
+            setup.engine in REPLICATED or (setup.shared and setup.database is None and policy.listens)
+        ):
+            raise ConfigError(
+                f"a node of this store needs a name, such as app@10.0.0.1:9101. It needs none with a database: {_DATABASES}"
+            )
+        if store is None and named and not setup.shared and "://" in os.environ.get(STORE_VARIABLE, ""):
+            text = "%s is a cluster of its own: a node with a name ignores %s. To use that store, pass it as store="
+            log.warning(text, name, STORE_VARIABLE)
         try:
             times = times_of(Preset(preset))
         except ValueError:
             raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
         if watchdog:
             require_watchable(setup, runtime, secured)
-        timing, policy = timing or times.timing, Topology.of(topology)
+        timing = timing or times.timing
         return cls(
-            cookie=keys,
+            name=name,
+            named=named,
+            cookie=_keys(cookie, cookie_file, needed=setup.database is None and policy.listens),
             tls=secured,
             in_clear=secured is None and runtime is None,
             has_directory=has_directory,
@@ -128,8 +156,36 @@ class NodeConfig:
         )
 
 
-def _keys(cookie: Cookie | None, file: str | Path | None) -> Keys:
+def _store(store: object, *, named: bool) -> str | LogDatabase:
+    what = "store"
+    if store is None:
+        if named:
+            return "raft"
+        what, store = STORE_VARIABLE, os.environ.get(STORE_VARIABLE)
+    if store is None:
+        raise ConfigError(
+            f"a node without a name needs a store. Set store= or {STORE_VARIABLE} to {_DATABASES}"
+        )
+    if not isinstance(store, str | LogDatabase):
+        raise ConfigError(f"store must be a str, not a {type(store).__name__}. For example: {_DATABASES}")
+    if isinstance(store, str) and not store.strip():
+        raise ConfigError(f"{what} is empty. Set it to an address: {_DATABASES}")
+    return store
+
+
+def _require_no_links(setup: StoreSetup, *, dials: bool) -> None:
+    if setup.shared and not setup.external:
+        raise ConfigError(
+            f'the built-in store needs links, so it cannot be used with topology="none". Set store= to {_DATABASES}'
+        )
+    if dials:
+        raise ConfigError('a node with topology="none" has no links, so it cannot use seeds or discovery')
+
+
+def _keys(cookie: Cookie | None, file: str | Path | None, *, needed: bool) -> Keys | None:
     if cookie is None:
+        if not needed and file is None and COOKIE_VARIABLE not in os.environ:
+            return None
         cookie = resolve_cookie(cookie_file=file, env=os.environ, entropy=RealEntropy())
     elif file is not None:
         raise CookieError("give either cookie or cookie_file, not both")

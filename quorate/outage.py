@@ -10,11 +10,14 @@ from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
 from quorate.consensus import MemberStore, RaftStore, Session, Store
+from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, CookieMismatch, LinkError, Timer, TLSMismatch, timeout
 
 log = logging.getLogger("quorate.node")
 
 LOOK_S = 1.0
+DATABASE_LOOK_S = 0.1  # for a lasting problem, while a caller waits
 PATIENCE = 5  # looks with the same reason before it is logged; a paused node, which soon recovers, makes none
 
 MAJORITY_LOST = ". If a majority is lost for good, see `quorate recover --help`"
@@ -34,6 +37,9 @@ def what_is_missing(
 ) -> str:
     """Return why a node has no session, as text for users. `problems` are those of its links, by address."""
     why = told = store.why_no_majority() if isinstance(store, _Explaining) else None
+    if isinstance(store, SqlStore):
+        where, why = store.database.where, why or "it has not answered yet"
+        return why if where in why else f"the database {where} has not given this node a session: {why}"
     if store.status().engine == "etcd":
         last = "" if why is None else f" ({why})"
         return f"etcd at {', '.join(store.status().voters)} has not given this node a session{last}"
@@ -79,8 +85,15 @@ def credentials_refused(contacts: Sequence[str], problems: Mapping[str, LinkErro
     return refused[0] if refused and len(refused) == len(found) else None
 
 
-async def until_available(session: Session, clock: Clock, why_never: Callable[[], Exception | None]) -> None:
-    """Wait until the session is open. Every second, ask `why_never` for an error, and raise it."""
+def lasting_problem(store: Store) -> DatabaseProblem | None:
+    """Return the problem of the store's database, if waiting does not help."""
+    problem = store.problem if isinstance(store, SqlStore) else None
+    return DatabaseProblem(str(problem), lasting=True) if problem is not None and problem.lasting else None
+
+
+async def until_available(store: Store, clock: Clock, why_never: Callable[[], Exception | None]) -> None:
+    """Wait until the session is open. Meanwhile, keep asking `why_never` for an error, and raise it."""
+    session, look_s = store.session, DATABASE_LOOK_S if isinstance(store, SqlStore) else LOOK_S
     changed = asyncio.Event()
     watch = session.subscribe(lambda session, opened: changed.set())
     try:
@@ -89,7 +102,7 @@ async def until_available(session: Session, clock: Clock, why_never: Callable[[]
                 raise error
             changed.clear()
             with suppress(TimeoutError):
-                async with timeout(clock, LOOK_S):
+                async with timeout(clock, look_s):
                     await changed.wait()
     finally:
         watch.cancel()

@@ -14,11 +14,13 @@ order mark and lines that begin with `#` are ignored. A text of a single line is
 
 While the cookie is rotated there are two, in any order: two lines of at least `MIN_BYTES` each, two variables, or a list.
 Two nodes link if they share one. Any other text of several lines is one cookie, so that a short line never lets anybody in.
-Nothing is signed with a cookie itself, only with the key that scrypt derives from it.
+Nothing is signed with a cookie itself, only with the key that scrypt derives from it. One from `random_cookie` cannot be
+guessed, so a plain hash is its key.
 """
 
 import hashlib
 import logging
+import re
 import sys
 from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
@@ -45,6 +47,7 @@ SECOND_VARIABLE = "QUORATE_SECOND_COOKIE"
 COOKIE_FILE = ".quorate.cookie"
 MIN_BYTES = 16  # a shorter cookie can be guessed from a recorded handshake
 _RANDOM_BYTES = 32
+_RANDOM_PREFIX = "quorate-random-"  # part of the protocol
 _LIMIT_BYTES = 4096
 _FILE_LIMIT_BYTES = 64 * 1024  # with comments
 _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
@@ -88,6 +91,11 @@ def keys_of(cookie: Cookie) -> Keys:
     return Keys(tuple(map(_derive, cookies)), guessable=shortest < MIN_BYTES)
 
 
+def random_cookie(entropy: Entropy) -> str:
+    """Make a cookie for a cluster that keeps it in its store."""
+    return _RANDOM_PREFIX + entropy.token(_RANDOM_BYTES).hex()
+
+
 def report_exposure(keys: Keys, node: str, host: str) -> None:
     """Log an error if a node with a guessable cookie listens on a `host` that other machines can reach."""
     if keys.guessable and not is_loopback(host):
@@ -102,6 +110,8 @@ def report_exposure(keys: Keys, node: str, host: str) -> None:
 
 @lru_cache(maxsize=16)  # a simulation starts thousands of nodes with one cookie
 def _derive(cookie: bytes) -> bytes:
+    if re.fullmatch(_RANDOM_PREFIX.encode() + rb"[0-9a-f]{64}", cookie):
+        return hashlib.sha256(_SALT + cookie).digest()
     return hashlib.scrypt(cookie, salt=_SALT, n=_SCRYPT_N, r=8, p=1, dklen=32)
 
 

@@ -97,6 +97,9 @@ class Acceptor:
         if self._closed:
             connection.abort("this node is stopping")
             return
+        if self._endpoint.awaits_cookie:
+            connection.abort("this node does not know its cookie yet")
+            return
         if len(self._unfinished) >= self._endpoint.config.handshakes_limit:
             self._make_room()
         self._unfinished[connection] = None

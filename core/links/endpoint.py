@@ -36,6 +36,7 @@ class Endpoint:
     on_demand: bool = False
     description: bytes = b""
     tls: TLS | None = None
+    awaits_cookie: bool = False  # meanwhile, `cookie` is one that no other node has
     counters: LinkCounters = field(default_factory=LinkCounters)
     rates: dict[tuple[str, Lane], Rate | None] = field(
         default_factory=dict

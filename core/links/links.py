@@ -16,7 +16,7 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Protocol
 
-from quorate.core.authentication.cookie import Cookie, keys_of
+from quorate.core.authentication.cookie import Cookie, keys_of, random_cookie
 from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
 from quorate.core.authentication.tls import TLS
@@ -27,7 +27,7 @@ from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
 from quorate.core.runtime.timers import sleep, timeout
-from quorate.core.values.address import NAME_LIMIT, NodeName, parse_seed
+from quorate.core.values.address import NAME_LIMIT, NodeName, has_no_port, parse_seed
 from quorate.core.values.frames import Channel, Lane
 from quorate.core.values.packing import pack, unpack
 
@@ -97,7 +97,8 @@ class LinkListener(Protocol):
 class Links:
     """All links of the node `name`, which contains the address to listen on.
 
-    `creation` must be higher at each start of the node. `cookie` is the shared secret, or a list of two.
+    `creation` must be higher at each start of the node. `cookie` is the shared secret, or a list of two. With None, no
+    connection is made or accepted until `set_cookie`. Unless the node `listens`, it has no links at all, and its name has port 0.
     `seeds` are the first peers to dial (`app@host:port` or `host:port`). More are learned from peers, from `discovery`
     and by `connect`. Each is dialled whenever it is not linked. A peer that only other nodes have named is forgotten if
     it was neither linked nor mentioned for `LinkConfig.forget_s`. A node that is `on_demand` links only with its seeds, with
@@ -113,7 +114,7 @@ class Links:
         *,
         name: str,
         creation: int,
-        cookie: Cookie,
+        cookie: Cookie | None,
         listener: LinkListener,
         seeds: Sequence[str] = (),
         config: LinkConfig | None = None,
@@ -123,13 +124,16 @@ class Links:
         policy: LinkPolicy | None = None,
         discovery: Discovery | None = None,
         tls: TLS | None = None,
+        listens: bool = True,
     ) -> None:
+        self._listens = listens
         self._name = NodeName.parse(name, own=True)
         self._endpoint = Endpoint(
             runtime=runtime,
             name=name,
             creation=creation,
-            cookie=keys_of(cookie),
+            cookie=keys_of(random_cookie(runtime.entropy) if cookie is None else cookie),
+            awaits_cookie=cookie is None,
             config=config or LinkConfig(),
             features=features,
             cluster=cluster,
@@ -177,7 +181,7 @@ class Links:
 
         Raises `LinkError`.
         """
-        if self._name.port == 0:
+        if self._name.port == 0 and self._listens:
             self._server = await self._listen()
             self._name = replace(self._name, port=self._server.port())
             self._endpoint.name = str(self._name)
@@ -186,15 +190,25 @@ class Links:
 
     async def start(self) -> None:
         """Listen, and begin to dial. Raises `LinkError` if the node cannot listen on its address."""
+        if not self._listens:
+            return
         if self._server is None:
             self._server = await self._listen()
-        self._dialing.start()
+        if not self._endpoint.awaits_cookie:
+            self._dialing.start()
         self._timer = self._endpoint.runtime.clock.call_later(self._endpoint.config.discovery_s, self._tick)
         if self._discovery is not None:
             self._discovery.announce(self.name)
             self._discovering = asyncio.get_running_loop().create_task(
                 self._discover(self._discovery), name="quorate discovery"
             )
+
+    def set_cookie(self, cookie: Cookie) -> None:
+        """Use this cookie for new connections."""
+        awaited, self._endpoint.awaits_cookie = self._endpoint.awaits_cookie, False
+        self._endpoint.cookie = keys_of(cookie)
+        if awaited and self._timer is not None and not self._stopping:
+            self._dialing.start()
 
     async def stop(self) -> None:
         """Send what is queued (within `close_s`), and close all connections. The listener gets each `link_down`."""
@@ -263,7 +277,7 @@ class Links:
 
     def dials(self, peer_name: str) -> bool:
         """Whether this node still tries to link with a peer."""
-        return self._dialing.dials(peer_name)
+        return not has_no_port(peer_name) and self._dialing.dials(peer_name)
 
     def problems(self) -> Mapping[str, LinkError]:
         """Return the last error for each address that this node cannot link to now."""
@@ -299,6 +313,11 @@ class Links:
         """Return why a policy does not allow a link with this peer, as far as that is known without another dial."""
         if self.peer(peer_name) is not None:
             return None
+        if not self._listens or has_no_port(peer_name):
+            who = "that" if self._listens else "this"
+            return LinkForbidden(
+                f'there can be no link with {peer_name}, because {who} node opens no port (topology="none")'
+            )
         if not self._allows(peer_name):
             return forbidden_here(peer_name)
         try:
@@ -312,6 +331,8 @@ class Links:
 
         Raises `ConfigError` for an invalid name.
         """
+        if has_no_port(peer_name):
+            return
         name = NodeName.parse(peer_name)
         self._unwanted.discard(peer_name)
         self._users.setdefault(peer_name, set()).add(user)
@@ -325,6 +346,8 @@ class Links:
         If no link can be made, the listener gets `not_reached`. Returns None if that has just happened, if a link was
         lost and this node is trying to replace it, or if the policy forbids it.
         """
+        if not self._listens or self._endpoint.awaits_cookie:
+            return None
         lane = self._awaited.get(peer_name)
         if lane is None and not self._stopping and peer_name not in self._unwanted:
             try:

@@ -101,6 +101,11 @@ def _host_and_port(where: str, whole: str, lowest: int = 1) -> tuple[str, int]:
     return host, port
 
 
+def has_no_port(node: str) -> bool:
+    """Whether the open node with this name listens nowhere. Such a node has no links."""
+    return node.endswith(":0")
+
+
 def is_loopback(host: str) -> bool:
     """Whether `host` is a loopback address, judging by its text alone."""
     return host == "localhost" or host == "::1" or host.startswith("127.")

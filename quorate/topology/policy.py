@@ -15,7 +15,7 @@ from typing import Self
 
 from quorate.core import ConfigError
 
-FORMS = "on-demand, full-mesh, hidden or roles:ROLE+ROLE,ROLE+ROLE"
+FORMS = "on-demand, full-mesh, hidden, none or roles:ROLE+ROLE,ROLE+ROLE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +41,13 @@ class Topology:
     the same answer for the same nodes. If one raises, that is logged, and counts as False.
 
     A node that is not `listed` is hidden: it is not in `Node.members()`, so it runs no singletons and is in no mesh.
+    Unless it `listens`, it opens no port and has no links.
     """
 
     allows: Rule | None = None
     keeps: Rule | None = None
     listed: bool = True
+    listens: bool = True
 
     @classmethod
     def on_demand(cls) -> Self:
@@ -61,6 +63,11 @@ class Topology:
     def hidden(cls) -> Self:
         """For consoles and scripts: links are made on demand, and other nodes are not told of this one."""
         return cls(listed=False)
+
+    @classmethod
+    def none(cls) -> Self:
+        """For nodes that cannot reach each other: no port, no links. Singletons move through a database or etcd."""
+        return cls(listens=False)
 
     @classmethod
     def by_role(cls, *pairs: tuple[str, str]) -> Self:
@@ -88,6 +95,8 @@ class Topology:
                 return cls.full_mesh()
             case "hidden":
                 return cls.hidden()
+            case "none":
+                return cls.none()
             case str() if given.startswith("roles:"):
                 pairs = [pair.partition("+") for pair in given.removeprefix("roles:").split(",")]
                 if all(one.strip() and other.strip() and "+" not in other for one, _, other in pairs):

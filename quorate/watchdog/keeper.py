@@ -1,14 +1,20 @@
 """The node's side of its watchdog."""
 
 import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol, runtime_checkable
 
 from quorate.cluster_store import REPLICATED, StoreSetup
 from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import TLS, Clock, ConfigError, Runtime, Timer, sleep
 from quorate.core.authentication.cookie import Keys
 from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched
 
-from .testimony import Testimony, main
+from . import database, testimony
+from .database import DatabaseTestimony
+from .testimony import Testimony
 
 log = logging.getLogger("quorate.node")
 
@@ -16,9 +22,17 @@ LOOK_S = 1.0  # between checks that the watchdog runs, and knows the present vot
 RESTARTS = 3  # of the watchdog, in the life of a node
 
 
+@runtime_checkable
+class _Addressed(Protocol):
+    @property
+    def url(self) -> str: ...
+
+
 def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | None) -> None:
     """Raise `ConfigError` unless a node with these arguments can have a watchdog."""
-    if not setup.shared or setup.engine not in REPLICATED:
+    if setup.database is not None and setup.database.engine == "sqlite":
+        return
+    if setup.database is None and (not setup.shared or setup.engine not in REPLICATED):
         raise ConfigError(
             "a watchdog reports to the voters of a cluster, so it cannot be used with etcd, or with a store in memory"
         )
@@ -26,7 +40,9 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | Non
         raise ConfigError(
             "a watchdog is a real process, so it cannot be used with runtime=. In a simulation, use quorate.jepsen_like.Watchdogs"
         )
-    if tls is not None and not tls.files:
+    if setup.database is not None and not isinstance(setup.database, _Addressed):
+        raise ConfigError("a watchdog is another process, so it needs the URL of the database as store=")
+    if setup.database is None and tls is not None and not tls.files:
         raise ConfigError(
             "a watchdog is another process, so it cannot use an ssl.SSLContext of this one: use tls=quorate.TLS(cert, key, ca)"
         )
@@ -34,17 +50,41 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | Non
         raise ConfigError("a watchdog needs a POSIX system, and a Python interpreter in sys.executable")
 
 
+def watchdog_of(
+    name: str, store: StoreClient, cookie: Keys | None, tls: TLS | None, clock: Clock
+) -> "WatchdogKeeper | None":
+    """Start the watchdog of a node. SQLite needs none, because a file lock proves the death."""
+    if not isinstance(store, SqlStore):
+        assert cookie is not None
+        files = () if tls is None else tls.files
+        return WatchdogKeeper(
+            name, store, testimony.main, partial(Testimony.of, name, store, cookie, files), clock
+        )
+    if store.database.engine == "sqlite":
+        return None
+    assert isinstance(store.database, _Addressed)
+    return WatchdogKeeper(
+        name, store, database.main, partial(DatabaseTestimony.of, name, store, store.database.url), clock
+    )
+
+
 class WatchdogKeeper:
     """Starts the watchdog of a node, keeps its testimony up to date, and replaces it if it exits."""
 
-    def __init__(self, name: str, store: StoreClient, cookie: Keys, tls: TLS | None, clock: Clock) -> None:
+    def __init__(
+        self,
+        name: str,
+        store: StoreClient,
+        main: Callable[[int], object],
+        to_say: Callable[[], Testimony | DatabaseTestimony | None],
+        clock: Clock,
+    ) -> None:
         self._name = name
-        self._store = store
-        self._cookie = cookie
-        self._tls_files = () if tls is None else tls.files
+        self._main = main
+        self._to_say = to_say
         self._clock = clock
         self._process: WatchdogProcess | None = None
-        self._told: Testimony | None = None
+        self._told: Testimony | DatabaseTestimony | None = None
         self._starts = 0
         self._timer: Timer | None = None
         self._subscription = store.session.subscribe(lambda session, opened: self._tell())
@@ -71,7 +111,7 @@ class WatchdogKeeper:
         if self._process is None and self._starts <= RESTARTS:
             self._starts += 1
             try:
-                self._process, self._told = WatchdogProcess(main, f"watchdog of {self._name}"), None
+                self._process, self._told = WatchdogProcess(self._main, f"watchdog of {self._name}"), None
             except OSError as error:
                 self._failed(f"cannot be started ({error})")
         self._tell()
@@ -85,8 +125,8 @@ class WatchdogKeeper:
         log.warning("the watchdog of %s %s. %s", self._name, what, then)
 
     def _tell(self) -> None:
-        testimony = Testimony.of(self._name, self._store, self._cookie, self._tls_files)
-        if self._process is None or testimony is None or testimony == self._told:
+        latest = self._to_say()
+        if self._process is None or latest is None or latest == self._told:
             return
-        if self._process.tell(testimony.encode()):
-            self._told = testimony
+        if self._process.tell(latest.encode()):
+            self._told = latest

@@ -103,6 +103,8 @@ class Histories:
             self._site.clock.call_later(DEAD_S, self._dead.discard, host)
 
     def is_worth_asking(self, state: Missing) -> bool:
+        if self._site.transport.never_links(state.node):
+            return False  # that node fetches the singleton, if it has a state
         dead = state.node not in self._members and self._site.directory.hosts.get(state.node) in self._dead
         return not (dead or self.left_nothing(state) or self.is_gone(state.node))
 

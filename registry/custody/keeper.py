@@ -246,7 +246,7 @@ class Keeper:
         return (fence, to) == (parked.fence, own.host) and now < at + again_s
 
     def _fetch(self, name: bytes) -> None:
-        """Assign a singleton to this node, if it may run here, because its state is too large to go to the singleton."""
+        """Assign a singleton to this node, if it may run here, because its state cannot go to the singleton."""
         site, directory, me = self.site, self.site.directory, self.site.node.name
         spec, member = directory.wants.get(name), directory.members.get(me)
         node, revision = directory.places.get(name, (me, 0))
@@ -268,8 +268,10 @@ class Keeper:
             site.task(assign())
 
     def _offer(self, to: Pid, parked: ParkedState) -> bool:
-        """Send a state, unless it has to wait. Returns False if it is too large for any other node."""
+        """Send a state, unless it has to wait. Returns False if it is too large for any other node, or there can be no link."""
         site, size = self.site, len(parked.data)
+        if site.transport.never_links(to.node):
+            return False
         if to != site.pid and size > STATE_BYTES:
             text = (
                 "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
@@ -311,10 +313,14 @@ class Keeper:
         """
         with suppress(TimeoutError):
             async with timeout(self.site.clock, limit_s):
-                while names := self.parking.names():
+                while names := list(filter(self._can_pass_on, self.parking.names())):
                     async for some in slices(names):
                         await asyncio.gather(*map(self._save_latest, some))
                     await sleep(self.site.clock, RETRY_S)
+
+    def _can_pass_on(self, name: bytes) -> bool:
+        own = self.site.directory.owners.get(name)
+        return own is None or not self.site.transport.never_links(own.node)
 
     async def _save_latest(self, name: bytes) -> None:
         """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately."""

@@ -26,6 +26,7 @@ from quorate.core import (
     WhenFull,
     start_proxy,
 )
+from quorate.core.values.address import has_no_port
 
 from .delivery_machine import Bounce, Envelope, Flushed, Lost
 from .messages import CallAnswer, DirectAnswer, DirectCall, SingletonMessage, pack_content, teach
@@ -103,6 +104,10 @@ class SingletonTransport:
     def linked(self, host: Pid) -> bool:
         """Whether there is a link to this host's node now."""
         return host == self.pid or self._node.is_linked(host.node)
+
+    def never_links(self, node: str) -> bool:
+        """Whether that is another node, and one of the two opens no port."""
+        return node != self.pid.node and (has_no_port(node) or has_no_port(self.pid.node))
 
     def is_full(self, host: Pid) -> bool:
         """Whether messages to this host wait for space in the send queue."""

@@ -12,6 +12,9 @@ A move, in the order of the methods below:
 If anything fails before 5, the shard takes its cargo back and continues. If the outcome of 5 is unknown, the source first renews its own
 record, so that a late commit can only fail. If a topology forbids a link between the two nodes, the move does not begin.
 
+If one of them opens no port, the move goes through the store: it omits 2 to 4, and 6 returns the messages to their senders. So it does
+if the nodes share a database, and the target stays alive although it cannot be reached.
+
 A cargo that fits into the store becomes the checkpoint in 5. A larger one is sent in parts (`routing/bulk.py`). The source writes it to
 its disk before 5, and the store lists it as missing. The target writes it to its own disk while the shard runs, and only then removes it
 from that list. So unless a disk fails, it is always on one from which `custody/` gets it back.
@@ -26,6 +29,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from quorate.consensus import Delete, OutcomeUnknown, StoreError, unchanged
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import (
     DecodeError,
     EncodeError,
@@ -45,6 +49,7 @@ from quorate.registry.logs import LOGGER, log_about
 from quorate.registry.objects.versions import require_readable, version_of
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.keys import FAILURES, decode_name
+from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -108,6 +113,7 @@ class ShardOwner:
         "_settled",
         "_site",
         "_to_keep",
+        "_unreached",
         "_wakes_at",
         "cannot_move",
         "gained",
@@ -129,6 +135,9 @@ class ShardOwner:
         self._host = host
         self._site = host.site
         self._wakes_at = float("inf")
+        self._unreached: tuple[Pid, float] | None = (
+            None  # the target of a move that has no link, and since when
+        )
         # The cargo that another node has sent so that the shard can move here, encoded and decoded.
         self._prepared: tuple[StateTransfer, object] | None = None
         self._found: Found | None = (
@@ -394,8 +403,11 @@ class ShardOwner:
             leaving = machine.phase is Phase.LEAVING and machine.attempt == effect.attempt
             return leaving and machine.where is not None and machine.where.host == machine.target
 
+        self._note_reach(target)
+        by_store = target is not None and self._goes_by_store(target)
         if (
             target is not None
+            and not by_store
             and (forbidden := self._site.node.lowlevel.link_forbidden(target.node)) is not None
         ):
             self._site.transport.reachable(
@@ -411,8 +423,9 @@ class ShardOwner:
                 return
         if (data := await self._collect(tenure, Phase.LEAVING, effect.attempt)) is None:
             return
-        if len(data) > STATE_BYTES:
-            why = f"its state of {len(data)} bytes is over the limit of {STATE_BYTES}; make it smaller"
+        if len(data) > (CHECKPOINT_BYTES if by_store else STATE_BYTES):
+            limit = f"{CHECKPOINT_BYTES} for a move without a link" if by_store else STATE_BYTES
+            why = f"its state of {len(data)} bytes is over the limit of {limit}; make it smaller"
             self._stays(why, logging.ERROR if self.cannot_move is None else logging.DEBUG)
             self._tell(machine.cannot_move, effect.fence, effect.attempt)
             return
@@ -426,6 +439,28 @@ class ShardOwner:
             )
         self.cannot_move = None
         self._tell(machine.handed_over, effect.fence, effect.attempt)
+
+    def _note_reach(self, target: Pid | None) -> None:
+        site, lowlevel = self._site, self._site.node.lowlevel
+        if (
+            target is None
+            or not isinstance(site.store, SqlStore)
+            or site.transport.linked(target)
+            or lowlevel.link_forbidden(target.node)
+        ):
+            self._unreached = None
+        elif self._unreached is None or self._unreached[0] != target:
+            self._unreached = target, site.now()
+        else:
+            site.transport.reachable(target)  # a large state needs the link, so keep dialling
+
+    def _goes_by_store(self, target: Pid) -> bool:
+        site, unreached = self._site, self._unreached
+        if unreached is not None and unreached[0] == target and isinstance(site.store, SqlStore):
+            return (
+                not site.transport.linked(target) and site.now() - unreached[1] > site.store.timing.busy_ttl_s
+            )
+        return site.transport.never_links(target.node)
 
     def _stays(self, why: str, level: int) -> None:
         if why != self.cannot_move:
@@ -485,10 +520,27 @@ class ShardOwner:
 
     def _prepare(self, effect: o.Prepare, tenure: Tenure) -> None:
         data = _cargo_of(tenure)
+        if self._goes_by_store(effect.target) and len(data) <= CHECKPOINT_BYTES:
+            received = StateReceived(effect.fence, effect.attempt, self._session_of(effect.target))
+            self._site.transport.submit(self.message_arrived, received)
+            return
         self._host.keeper.send_state(effect.target, self.name, tenure.transfer(effect.attempt, data))
         if (large := len(data) > CHECKPOINT_BYTES) and not tenure.awaits_state():
             tenure.keep_interim(data)
         self._site.later(self._site.config.prepare_s, self._check_progress, effect, large)
+
+    def _session_of(self, target: Pid) -> int:
+        """The session in which a host takes singletons, as its member record says; 0 if there is none."""
+        site = self._site
+        item = site.store.peek(member_key(target.node)).value
+        with suppress(DecodeError):
+            if (
+                item is not None
+                and (member := decode_member(site.codec, item)).host == target
+                and not member.stopping
+            ):
+                return item.session
+        return 0
 
     def _check_progress(self, effect: o.Prepare, large: bool) -> None:
         """Call off the move if the target has not confirmed the cargo, unless parts are still arriving there."""
@@ -567,7 +619,8 @@ class ShardOwner:
         target = effect.to.host.node
         self.log.debug("the singleton %r has moved to %s with fence %d", self.term, target, effect.to.fence)
         self._report(f"{self._site.node.name} has moved %s to {target}", logging.INFO)
-        self.inbox.left(effect.to, MOVED)
+        self.inbox.left(None if self._goes_by_store(effect.to.host) else effect.to, MOVED)
+        self._unreached = None
         if self._to_keep is not None:
             self._host.keeper.gave(self.name, effect.fence, tenure.keep(self._to_keep))
         self._host.moved.add(self.name)

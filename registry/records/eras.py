@@ -1,0 +1,19 @@
+"""Tells when the store may have lost its latest records, as a database can in a failover."""
+
+from quorate.consensus import Store
+from quorate.consensus.engines.sql.store import SqlStore
+
+
+class Eras:
+    """For a part that writes some records only once."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._era = 0
+
+    def changed(self) -> bool:
+        """Whether this node has a session again, on another server than at the last call."""
+        if not isinstance(self._store, SqlStore) or not self._store.session.valid():
+            return False
+        before, self._era = self._era, self._store.era
+        return before not in (0, self._era)
