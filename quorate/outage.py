@@ -36,10 +36,9 @@ def what_is_missing(
     problems: Mapping[str, LinkError],
 ) -> str:
     """Return why a node has no session, as text for users. `problems` are those of its links, by address."""
-    why = told = store.why_no_majority() if isinstance(store, _Explaining) else None
     if isinstance(store, SqlStore):
-        where, why = store.database.where, why or "it has not answered yet"
-        return why if where in why else f"the database {where} has not given this node a session: {why}"
+        return store.why_no_majority()
+    why = told = store.why_no_majority() if isinstance(store, _Explaining) else None
     if store.status().engine == "etcd":
         last = "" if why is None else f" ({why})"
         return f"etcd at {', '.join(store.status().voters)} has not given this node a session{last}"

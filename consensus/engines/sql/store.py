@@ -29,6 +29,7 @@ from quorate.consensus.state.commands import Command, ExpireSessions, encode
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import StoreStatus, Timing
 from quorate.core import Clock, Entropy, sleep
+from quorate.core.authentication.cookie import random_cookie
 from quorate.core.runtime.background import BackgroundTasks
 from quorate.core.runtime.backoff import Backoff
 
@@ -48,7 +49,7 @@ REPLAY_BYTES = 1 << 20  # the weight of the rows that a starting node applies, u
 
 
 def new_identity(entropy: Entropy) -> Identity:
-    return Identity(entropy.token(ID_BYTES), entropy.token(32).hex())
+    return Identity(entropy.token(ID_BYTES), random_cookie(entropy))
 
 
 class SqlStore(StoreClient):

@@ -1,0 +1,93 @@
+"""The arguments of a node whose store is in a database, and such nodes on a real one."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorate import ConfigError, GenServer, LinkConfig, Node, StoreError, Timing
+
+PATIENT: dict[str, Any] = {
+    "timing": replace(Timing.lan(), session_ttl_s=60.0, request_s=60.0),
+    "links": LinkConfig.wan(),
+}
+COOKIE = "the cookie of these tests"
+
+
+class Echo(GenServer):
+    def echo(self, value: int) -> int:
+        return value
+
+
+@pytest.fixture(autouse=True)
+def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("QUORATE_COOKIE", raising=False)
+    monkeypatch.delenv("QUORATE_STORE", raising=False)
+    return f"sqlite://{tmp_path}/quorate.db"
+
+
+def test_nodes_need_only_the_address_of_the_store(
+    url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with Node(store=url, watchdog=True, **PATIENT) as a, Node(**PATIENT) as b:
+            await asyncio.gather(a.ready(), b.ready())
+            await a.connect(b.name, 60)
+            assert await a.ref((await b.start(Echo)).pid, Echo).within(60).call(Echo.echo, 1) == 1
+            assert not b.alone
+
+    monkeypatch.setenv("QUORATE_STORE", url)
+    monkeypatch.delattr("hashlib.scrypt")
+    asyncio.run(main())
+    assert not (tmp_path / ".quorate.cookie").exists()
+
+
+def test_ready_does_not_wait_for_a_problem_that_lasts(url: str) -> None:
+    async def main() -> None:
+        async with Node(store=url, join_only=True, **PATIENT) as node:
+            with pytest.raises(StoreError) as raised:
+                await node.ready()
+            assert str(raised.value) in node.health().why
+
+    asyncio.run(main())
+
+
+def test_a_node_with_a_name_ignores_the_variable_and_says_so(
+    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("QUORATE_STORE", url)
+    assert Node("a@127.0.0.1", cookie=COOKIE).alone
+    assert "ignores QUORATE_STORE" in caplog.text
+
+
+def test_an_empty_variable_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("QUORATE_STORE", "")
+    with pytest.raises(ConfigError, match="QUORATE_STORE is empty"):
+        Node()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ({}, "needs a store"),
+        ({"store": " "}, "store is empty"),
+        ({"store": Path("quorate.db")}, "must be a str"),
+        ({"store": "raft"}, "needs a name"),
+        ({"store": "mysql://me:secret@127.0.0.1/app"}, "unknown store .* postgresql://"),
+        ({"store": "sqlite://q.db", "data_dir": "data"}, "needs a name"),
+        ({"store": "sqlite://q.db", "states": "voters"}, "needs the store raft"),
+        ({"store": "sqlite://q.db", "topology": "none", "seeds": ["127.0.0.1:1"]}, "has no links"),
+        (
+            {"name": "a@127.0.0.1", "store": "postgresql://me:secret@127.0.0.1/app", "voters": 3},
+            "built-in store",
+        ),
+        ({"name": "a@127.0.0.1", "cluster": ["127.0.0.1:1"], "topology": "none"}, "needs links"),
+    ],
+)
+def test_arguments_that_do_not_fit_are_refused(arguments: dict[str, Any], error: str) -> None:
+    with pytest.raises(ConfigError, match=error) as raised:
+        Node(**arguments)
+    assert "secret" not in str(raised.value)
