@@ -14,7 +14,7 @@ The agent writes to the journal, with its node's name in front of each record:
     "return", id, value / "raise", id, text         the end of a call
     "event", time, kind, detail, damaged            the node is "ready", or has "failed", "refused" or "stopped"
     "status", fields                                a `Status`, ten times a second
-    "acknowledged", key                             a background write has succeeded
+    "acknowledged", key, began, ended               a background write has succeeded
     "goal", event                                   the application has reached a goal, or broken one
 """
 
@@ -50,6 +50,7 @@ from .hosts.processes import die_with_parent
 from .journal import JournalWriter
 from .layout import Layout, RealContext, wall_offset_s
 from .probes import until_ready
+from .stores import DATABASES
 
 log = logging.getLogger("quorate.harness")
 
@@ -62,6 +63,7 @@ ATTACHED = b"jepsen/attached"
 DRAIN_S = 10.0
 SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
 LINE_LIMIT_BYTES = 1 << 28
+STORE_VARIABLE = "QUORATE_JEPSEN_STORE"  # has the address, whose password must not be in a command line
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +84,7 @@ class Setup:
     writes: bool = True
     arguments: Sequence[Any] = ()  # of the workload's class
     attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
-    store: str = "raft"  # as for `Node`
+    store: str = "raft"  # the engine
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,9 +204,12 @@ class Agent:
             self._program = await asyncio.create_subprocess_exec(*die_with_parent(), *setup.program)
             await until_ready(setup.probe, self._program)
         if self._workload.needs_node:
+            cookie = None  # a database has it
+            if setup.store not in DATABASES:
+                cookie = resolve_cookie(cookie_file=None, env=os.environ, entropy=RealEntropy())
             node = self._context.open_node = Node(
                 layout.full(setup.node),
-                cookie=resolve_cookie(cookie_file=None, env=os.environ, entropy=RealEntropy()),
+                cookie=cookie,
                 tls=resolve_tls(env=os.environ) if setup.attached else None,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
@@ -218,7 +223,10 @@ class Agent:
         setup, layout = self._setup, self._context.layout
         if layout.as_clients:
             return {"cluster": layout.founders}
-        own: dict[str, Any] = {"store": setup.store, "data_dir": setup.data_dir}
+        address = os.environ[STORE_VARIABLE]
+        if setup.store in DATABASES:
+            return {"store": address, "snapshot_after_bytes": SNAPSHOT_AFTER_BYTES}
+        own: dict[str, Any] = {"store": address, "data_dir": setup.data_dir}
         if setup.store not in REPLICATED:
             return own
         return own | {
@@ -342,8 +350,9 @@ class Agent:
         for number in itertools.count():
             key = f"{self._setup.node}/{self._setup.boot}/{number}"
             with suppress(StoreError):
+                began_s = self._context.now
                 await node.store.txn([], [Put(WRITES + key.encode(), bytes(100))])
-                self._context.write("acknowledged", key)
+                self._context.write("acknowledged", key, began_s, self._context.now)
             await asyncio.sleep(WRITE_S)
 
 

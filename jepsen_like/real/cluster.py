@@ -19,8 +19,6 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 import quorate
-from quorate.cluster_store import REPLICATED, require_packages
-from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.history import History, Op
@@ -29,11 +27,11 @@ from quorate.jepsen_like.record import LeaderRecord
 from quorate.jepsen_like.simulation import SimEvent
 from quorate.jepsen_like.workloads import Workload, find_workload
 
-from .agent import Setup
+from .agent import STORE_VARIABLE, Setup
 from .errors import HarnessError
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk
-from .hosts.etcd import ETCD, require_etcd, run_etcd
+from .hosts.store import Site, server_logs
 from .hosts.workspace import Workspace, sweep
 from .journal import JournalReader
 from .layout import Layout, RealContext, filled
@@ -41,6 +39,7 @@ from .machine import Machine, Surroundings
 from .networks import find_network
 from .networks.backend import PORTS, Backend, Shape
 from .spec import RealSpec
+from .stores import DATABASES, host_of
 
 T = TypeVar("T")
 
@@ -86,8 +85,8 @@ class HarnessContext(RealContext):
 class RealCluster:
     """The nodes of a spec. `kinds` are the faults to prepare for: some need a special disk or clock from the start.
 
-    `store` is raft, pysyncobj, or etcd, which the cluster starts on a further machine of its network. `apps` are the parts
-    of the nodes' full names before the `@`.
+    `store` replaces that of the spec, and may also be the URL of a database: see `host_of`. `apps` are the parts of the nodes'
+    full names before the `@`.
 
     `findings` describes failures of nodes that no fault explains, and `swept` what earlier runs had left behind.
     Raises `ConfigError`. Entering raises `HarnessError` if the cluster does not start.
@@ -99,19 +98,12 @@ class RealCluster:
         kinds: Collection[str] = (),
         arguments: Sequence[Any] = (),
         *,
-        store: str = "raft",
+        store: str = "",
         apps: Sequence[str] = (),
     ) -> None:
-        if store not in (*REPLICATED, ETCD):
-            raise ConfigError(
-                f"the store of a real cluster must be raft, pysyncobj or etcd, not {without_password(store)}"
-            )
-        require_packages(store)
-        if store == ETCD:
-            require_etcd()
+        self.store = host_of(store or spec.store)
         self.spec = spec
         self.cookie = secrets.token_hex(16)
-        self._store = store
         self._apps = dict(zip(spec.names, apps, strict=True)) if apps else {}
         self.workload = find_workload(spec.workload)(*arguments)
         self._arguments = arguments  # JSON values
@@ -127,7 +119,8 @@ class RealCluster:
         self.goals = Goals(declared(type(self.workload), *self.workload.exports))
         self.swept: list[str] = []
         self.leaders: list[LeaderRecord] = []
-        self.acknowledged: list[str] = []  # the keys of the agents' background writes
+        self.acknowledged: dict[str, tuple[float, float]] = {}
+        """The agents' background writes by key: when each began, and when it was acknowledged."""
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Gets the exception if the harness's part of the workload, or the supervision, fails."""
         self._kinds = kinds
@@ -166,8 +159,7 @@ class RealCluster:
         stack.callback(self._journal.close)
         stack.push_async_callback(network.close)
         await network.open()
-        if self._store == ETCD:
-            self._start(run_etcd(self.workspace, network))
+        await self.store.open(Site(self.workspace, network, stack, self._fail))
         self.context = HarnessContext(self._layout(), self)
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
@@ -177,8 +169,9 @@ class RealCluster:
                 "PYTHONDONTWRITEBYTECODE": "",
                 "PYTHONPYCACHEPREFIX": str(self.workspace.path / "bytecode"),
             }
-        around = Surroundings(self.context, self.workspace, network, environment, self._read, self._happened)
         for name in spec.names:
+            own = environment | {STORE_VARIABLE: self.store.address(name)}
+            around = Surroundings(self.context, self.workspace, network, own, self._read, self._happened)
             machine = self.machines[name] = Machine(around, self._setup(name))
             stack.push_async_callback(machine.close)
             if any(kind.startswith("clock-") for kind in self._kinds):
@@ -191,7 +184,7 @@ class RealCluster:
         self._start(self._keep_reading())
 
     def _network(self) -> Backend:
-        return find_network(self.spec.network)([*self.spec.names, *([ETCD] if self._store == ETCD else [])])
+        return find_network(self.spec.network)([*self.spec.names, *self.store.machines])
 
     def _layout(self) -> Layout:
         spec, network = self.spec, self.network
@@ -207,7 +200,8 @@ class RealCluster:
     def _settings(self) -> dict[str, str | None]:
         """A new cookie, and none of the user's settings, which may lead to a real cluster or its store."""
         own = ("CLUSTER", "NODE", "SECOND_COOKIE", "STATES", "STORE", "TLS_CA", "TLS_CERT", "TLS_KEY")
-        return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": self.cookie}
+        cookie = None if self.store.engine in DATABASES else self.cookie
+        return {f"QUORATE_{name}": None for name in own} | {"QUORATE_COOKIE": cookie}
 
     def _setup(self, name: str) -> Setup:
         spec, layout, host = self.spec, self.context.layout, self.network.listen_host(name)
@@ -226,7 +220,7 @@ class RealCluster:
             path=list(sys.path),
             writes=self.writes,
             arguments=self._arguments,
-            store=f"etcd://{self.network.address(ETCD)}/jepsen" if self._store == ETCD else self._store,
+            store=self.store.engine,
             program=[filled(part, layout, name, host, data_dir) for part in program],
             probe=filled(probe, layout, name, host, data_dir),
         )
@@ -247,15 +241,17 @@ class RealCluster:
     # -- its state -----------------------------------------------------------------------------------------
 
     async def collect(self) -> dict[str, str]:
-        """Return the logs by node, at the end of a run."""
-        return {name: machine.log() for name, machine in self.machines.items()}
+        """Return the logs of the nodes and of the store's servers by name, at the end of a run."""
+        return {name: machine.log() for name, machine in self.machines.items()} | server_logs(self.workspace)
 
     def leader(self) -> str | None:
-        """Return the node that considers itself the store's leader, in the highest term, or None."""
+        """Return the node that considers itself the store's leader, in the highest term and most recently, or None."""
         claims = [
-            (one.status.term, name) for name, one in self.machines.items() if one.ready and one.status.leads
+            (one.status.term, one.status.at_s, name)
+            for name, one in self.machines.items()
+            if one.ready and one.status.leads
         ]
-        return max(claims)[1] if claims else None
+        return max(claims)[2] if claims else None
 
     def serves(self, name: str) -> bool:
         """Whether a node is ready and has a session."""
@@ -317,8 +313,8 @@ class RealCluster:
                 machine.send("answer", id_, getattr(self.workload, method)(self.context, *args))
             case ["goal", event]:
                 self.goals.add(event)
-            case ["acknowledged", key]:
-                self.acknowledged.append(key)
+            case ["acknowledged", key, began_s, ended_s]:
+                self.acknowledged[key] = began_s, ended_s
             case _:
                 machine.receive(record)
                 self._note_leader(machine, machine.status.at_s)

@@ -1,7 +1,7 @@
 """The kinds of faults of real runs: what each needs of this computer, how it is injected, and plans of them.
 
-Faults run in three lanes: network, clocks, and processes with their disks. The faults of one lane follow each other, and
-the lanes run concurrently. A real run is too slow for the swarm of random plans that the simulation has. So a plan takes
+Faults run in four lanes: network, clocks, database, and processes with their disks. The faults of one lane follow each other,
+and the lanes run concurrently. A real run is too slow for the swarm of random plans that the simulation has. So a plan takes
 turns among the groups, and has every kind before it repeats one.
 """
 
@@ -9,9 +9,10 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from quorate.cluster_store import REPLICATED
 from quorate.consensus import Timing
 from quorate.jepsen_like.nemesis import Fault, PlanError
-from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, select
+from quorate.jepsen_like.nemesis.kinds import ALL_KINDS, LOSSY, select
 from quorate.jepsen_like.nemesis.planning import draw_fault
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
@@ -28,6 +29,7 @@ from .spec import RealSpec
 SHORTEST, LONGEST = 0.3, 2.0  # the duration of a fault, in session lifetimes
 HANG = 4.0  # that of a disk that hangs
 GAP = 0.2, 1.0  # between two faults of a lane
+DATABASE_GAP = 4.0, 8.0  # each fault of that lane ends all sessions, so the nodes need time to work again
 LEAST_JUMP_S = 1.0  # so that a node's reading is evidence, also on a busy computer
 
 
@@ -61,12 +63,15 @@ WAYS: dict[str, Way] = {
     **_ways(injectors.starve, "", "cpu-slow"),
     **_ways(injectors.restart, "", *_group("restart")),
     **_ways(injectors.wall_clock, "faketime", "clock-jump", "clock-strobe"),
-    **_ways(injectors.failing_disk, "strace", *_group("disk")),
-    **_ways(injectors.full_disk, "tmpfs", "disk-full"),
+    **_ways(injectors.failing_disk, "logs strace", *_group("disk")),
+    **_ways(injectors.full_disk, "logs tmpfs", "disk-full"),
     **_ways(injectors.rot, "own-nodes", "rot-flip", "rot-cut", "rot-lose", "rot-tail"),
     **_ways(injectors.lost_directory, "own-nodes", "directory-lost"),
     **_ways(injectors.removed_voter, "own-nodes", "voter-removed"),
     **_ways(injectors.replaced_voter, "own-nodes spares", "voter-replaced", "voter-replaced-leader"),
+    **_ways(injectors.database_cut, "postgresql cut", "database-cut"),
+    **_ways(injectors.database_restart, "postgresql", "database-restart"),
+    **_ways(injectors.database_failover, "postgresql", "database-failover"),
 }
 """The kinds that real runs have. The others need the simulation."""
 
@@ -91,9 +96,10 @@ def ways_of(spec: RealSpec) -> dict[str, Way]:
 
 
 def lane_of(kind: str) -> str:
-    return {"partition": "network", "link": "network", "clock": "clocks"}.get(
-        ALL_KINDS[kind].group, "processes"
-    )
+    if kind == "database-cut":
+        return "network"
+    lanes = {"partition": "network", "link": "network", "clock": "clocks", "database": "database"}
+    return lanes.get(ALL_KINDS[kind].group, "processes")
 
 
 class Limits:
@@ -116,6 +122,10 @@ class Limits:
         self._lacks["own-nodes"] = (
             "the harness cannot repair another program" if runs_a_program(spec) else None
         )
+        self._lacks["postgresql"] = None if spec.store == "postgresql" else "it needs --store postgresql"
+        self._lacks["logs"] = None if spec.store in REPLICATED else "the nodes of this store keep no log"
+        if spec.store != "raft":
+            self._lacks["own-nodes"] = "it needs --store raft"
 
     def why_not(self, name: str) -> str | None:
         """Return why a kind of fault is not available, or None if it is."""
@@ -137,6 +147,10 @@ class Limits:
                 self._lacks[need] = _PROBES[need]()
             if self._lacks[need] is not None:
                 return self._lacks[need]
+        if name in LOSSY and not find_workload(spec.workload).excuses_losses and name not in _words(spec):
+            return (
+                f"it loses acknowledged writes, which {spec.workload} does not allow for; request it by name"
+            )
         return None
 
 
@@ -169,7 +183,7 @@ def choose(spec: RealSpec) -> Choice:
         raise PlanError(f"none of the faults {spec.faults!r} is available")
     required = [
         *(ALL_KINDS[kind].group for kind in kinds),
-        *(kind for kind in kinds if spec.each_kind or kind in words),
+        *(kind for kind in kinds if spec.each_kind or kind in words or kind in _group("database")),
     ]
     left_out = [(kind, reason) for kind, reason in reasons.items() if reason and kind in WAYS]
     return Choice(kinds, tuple(dict.fromkeys(required)), tuple(left_out))
@@ -204,7 +218,7 @@ def drawn(rng: Stream, kind: str, spec: RealSpec, timing: Timing) -> Fault:
     """Return a random fault of a kind."""
     lifetime_s = timing.session_ttl_s
     for_s = lifetime_s * (HANG if kind.startswith("disk-hang") else rng.uniform(SHORTEST, LONGEST))
-    gap_s = lifetime_s * rng.uniform(*GAP)
+    gap_s = lifetime_s * rng.uniform(*(DATABASE_GAP if lane_of(kind) == "database" else GAP))
     fault = draw_fault(rng, ALL_KINDS[kind], spec.names, timing, gap_s, for_s)
     if kind.startswith("clock-"):
         return replace(fault, amount=fault.amount + (LEAST_JUMP_S if fault.amount > 0 else -LEAST_JUMP_S))

@@ -9,9 +9,10 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from quorate.consensus import DiskFailed
+from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.nemesis import Fault, topology
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
 
@@ -22,6 +23,9 @@ from .hosts.disks import How, SyscallFault
 from .layout import wall_offset_s
 from .machine import Machine
 from .networks.backend import Counts, Link, Shape
+
+if TYPE_CHECKING:  # it needs asyncpg
+    from .hosts.postgres import PostgresHost
 
 LOOK_S = 0.2
 PATIENCE_S = 30.0  # how much longer a fault lasts while it has had no effect
@@ -124,6 +128,7 @@ async def _network(strike: Strike, counted: str = "blocked") -> AsyncIterator[Ca
 
 
 async def partition(strike: Strike) -> None:
+    """A node that is cut off alone also loses the store's server. In the other partitions, all nodes reach it."""
     names, nodes = strike.cluster.spec.names, strike.nodes
     order = tuple(dict.fromkeys((*nodes, *names)))
     match strike.fault.kind:
@@ -135,6 +140,8 @@ async def partition(strike: Strike) -> None:
             links = topology.between(nodes[:1], nodes)
         case "partition-one-way":
             links = topology.from_side(nodes, names)
+        case "partition-one" | "partition-leader":
+            links = topology.between(nodes, strike.cluster.network.nodes)
         case _:
             links = topology.between(nodes, names)
     async with _network(strike) as shape:
@@ -143,7 +150,7 @@ async def partition(strike: Strike) -> None:
 
 async def swizzle(strike: Strike) -> None:
     """Each node is named twice: the first time it is cut off, the second time reconnected."""
-    names, steps = strike.cluster.spec.names, strike.fault.nodes
+    names, steps = strike.cluster.network.nodes, strike.fault.nodes
     off: set[str] = set()
     async with _network(strike) as shape:
         for name in steps:
@@ -155,7 +162,7 @@ async def swizzle(strike: Strike) -> None:
 
 
 async def fading(strike: Strike) -> None:
-    outward = topology.from_side(strike.nodes, strike.cluster.spec.names)
+    outward = topology.from_side(strike.nodes, strike.cluster.network.nodes)
     late = {(b, a): _delay(strike.fault.amount) for a, b in outward}
     async with _network(strike) as shape:
         await shape(late, 1 / 3, proven=False)
@@ -163,7 +170,7 @@ async def fading(strike: Strike) -> None:
 
 
 async def slow_links(strike: Strike) -> None:
-    names, amount = strike.cluster.spec.names, strike.fault.amount
+    names, amount = strike.cluster.network.nodes, strike.fault.amount
     links = [link for name in strike.nodes for link in topology.all_of(name, names)]
     match strike.fault.kind:
         case "link-loss":
@@ -185,7 +192,7 @@ def _delay(seconds: float) -> Shape:
 
 async def reset(strike: Strike) -> None:
     async def again() -> None:
-        for a, b in topology.from_side(strike.nodes, strike.cluster.spec.names):
+        for a, b in topology.from_side(strike.nodes, strike.cluster.network.nodes):
             strike.evidence += await strike.cluster.network.reset(a, b)
         strike.detail = f"{strike.evidence} connections reset"
 
@@ -433,6 +440,48 @@ async def _refilled(strike: Strike, machine: Machine) -> None:
         )
 
     await strike.recovered(done, f"{machine.name} had not caught up")
+
+
+# -- the database ------------------------------------------------------------------------------------------
+
+
+async def database_cut(strike: Strike) -> None:
+    async with _network(strike) as shape:
+        await shape(dict.fromkeys(topology.between(strike.nodes, strike.cluster.store.machines), CUT))
+
+
+async def database_restart(strike: Strike) -> None:
+    database = cast("PostgresHost", strike.cluster.store)
+    before, crash = await database.started_at(), strike.cluster.context.stream.chance(0.5)
+    await database.stop(crash=crash)
+    await strike.last()
+    await database.start()
+    strike.evidence = int(await database.started_at() != before)
+    strike.detail = f"the server {'crashed' if crash else 'was shut down'}, and started again"
+
+
+async def database_failover(strike: Strike) -> None:
+    """Let a standby fall behind, stop the primary, and promote the standby. The evidence is the rows that it lacks."""
+    database, context = cast("PostgresHost", strike.cluster.store), strike.cluster.context
+    await database.add_standby()
+    since_s = context.now
+    await database.hold_standby()
+    last = held = await database.last_row()
+
+    async def look() -> None:
+        nonlocal last
+        last = await database.last_row()
+        strike.evidence = last - held
+
+    await strike.last(look)
+    await database.stop(crash=True)
+    rows = max(1, last - held)  # more may have come since the last look
+    context.note("nemesis", LOG_LOST, None, {"since_s": since_s, "rows": rows}, type_="info")
+    await database.switch_to_standby()
+    kept = await database.last_row()
+    await database.promote()
+    strike.evidence = last - max(held, kept)
+    strike.detail = f"the primary had {last:,} rows or more, and the promoted standby {kept:,}"
 
 
 # -- voters ------------------------------------------------------------------------------------------------

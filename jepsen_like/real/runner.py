@@ -9,7 +9,7 @@ nodes or the workload are to blame, and `unknown` if it was interrupted or the h
 import asyncio
 import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Any, Literal, TypeVar
 from quorate.core import ConfigError
 from quorate.jepsen_like.checkers import check_evidence
 from quorate.jepsen_like.history import History
+from quorate.jepsen_like.losses import LostEnd, excusing, lost_ends
 from quorate.jepsen_like.record import RunRecord, Window
 from quorate.jepsen_like.runs.checking import Checked, check_run, guarded, told, unfinished
 from quorate.jepsen_like.runs.runner import LATE_S, SERVED_MIN
@@ -108,17 +109,11 @@ class RealRun:
             self._verdicts.append(await self._check_writes())
 
     async def _check_writes(self) -> Verdict:
-        """Valid if the store still has every background write that it has acknowledged."""
-        acknowledged = list(self.cluster.acknowledged)
+        acknowledged = dict(self.cluster.acknowledged)
         for _ in range(READS):
             keys = await self.cluster.machines[self.spec.names[0]].call("agent.read_writes")
             if keys is not None:
-                lost = sorted({*acknowledged} - {*keys})
-                problems = [
-                    f"the write {key} (node/start/number) was acknowledged, and is lost" for key in lost
-                ]
-                summary = f"{len(acknowledged):,} background writes acknowledged, {len(lost):,} lost"
-                return judge("writes", problems, len(acknowledged), summary)
+                return check_writes(acknowledged, keys, lost_ends(self.cluster.context.history))
         return judge("writes", [], 0, "", doubts=["the store did not answer the last read"])
 
     async def _check_so_far(self) -> None:
@@ -221,8 +216,23 @@ class RealRun:
             figures=figures,
             logs=logs,
             homes=cluster.context.homes,
-            where=f"real processes, {spec.network}",
+            where=f"real processes, {spec.network}" + f", {spec.store}" * (spec.store != "raft"),
         )
+
+
+def check_writes(
+    acknowledged: Mapping[str, tuple[float, float]], found: Collection[str], losses: Sequence[LostEnd]
+) -> Verdict:
+    """Valid if the store still has every acknowledged background write, unless it was in progress while a standby lagged."""
+    problems, excused = list[str](), 0
+    for key in sorted({*acknowledged} - {*found}):
+        began_s, ended_s = acknowledged[key]
+        if any(began_s < loss.note.time_s and ended_s >= loss.since_s for loss in losses):
+            excused += 1
+        else:
+            problems.append(f"the write {key} (node/start/number) was acknowledged, and is lost")
+    summary = f"{len(acknowledged):,} background writes acknowledged, {len(problems) + excused:,} lost"
+    return judge("writes", problems, len(acknowledged), summary + excusing(losses, [f"{excused:,} of them"]))
 
 
 def _in_background(work: Callable[[], T]) -> "asyncio.Future[T]":

@@ -5,11 +5,12 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from quorate.core import ConfigError
-from quorate.jepsen_like.workloads import find_workload
+from quorate.jepsen_like.workloads import Workload, find_workload
 from quorate.presets import Preset
 
 from .attach.attachment import Attachment, read_attachment
 from .layout import PLACEHOLDERS, unknown_placeholders
+from .stores import require_engine
 
 NODES_LIMIT = 25
 
@@ -22,6 +23,7 @@ class RealSpec:
     nodes have no vote at first. `node_command` is a program to run on each machine, and `ready` its readiness probe.
     The run lasts until each group of faults has had its turn, or with `each_kind` each kind.
     `attach` is the file of a cluster that already runs. It decides `nodes` and `network`.
+    `store` is the name of an engine, whose servers the harness starts itself.
     """
 
     workload: str = "registry"
@@ -37,9 +39,11 @@ class RealSpec:
     ready: str = ""
     each_kind: bool = False
     attach: str = ""
+    store: str = "raft"
     attachment: Attachment | None = field(default=None, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        self._check_store()
         if self.attach:
             self._attach()
         elif self.network == "attach":
@@ -66,6 +70,15 @@ class RealSpec:
             raise ConfigError("--ready is the probe of --node-command, which is missing")
         for option, text in (("--node-command", self.node_command), ("--ready", self.ready)):
             _check_template(option, text)
+
+    def _check_store(self) -> None:
+        require_engine(self.store)
+        if self.store == "raft":
+            return
+        if self.attach or self.node_command or find_workload(self.workload).command is not Workload.command:
+            raise ConfigError("--store is for the harness's own nodes, but this run tests another program")
+        if self.spares:
+            raise ConfigError(f"a run with --store {self.store} changes no voters: leave out --spares")
 
     def _attach(self) -> None:
         if self.network not in ("auto", "attach") or self.spares or self.node_command:

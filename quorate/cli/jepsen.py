@@ -261,6 +261,13 @@ def run(
             help="proxy needs no privileges, netns is Linux's own. auto prefers netns.", metavar="NAME"
         ),
     ] = "auto",
+    store: Annotated[
+        str,
+        typer.Option(
+            help="What keeps the log: raft, pysyncobj, sqlite, or an etcd or postgresql that the run starts.",
+            metavar="ENGINE",
+        ),
+    ] = "raft",
     attach: Annotated[
         str,
         typer.Option(
@@ -331,6 +338,7 @@ def run(
         ready,
         each_kind,
         attach,
+        store,
     )
     if spec.nodes != nodes and _was_given(context, "nodes"):
         raise NoVerdict(f"{attach} has {spec.nodes} nodes, not {nodes}: leave out --nodes")

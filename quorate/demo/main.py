@@ -22,7 +22,9 @@ STEP_S = 40.0  # after which a step has failed
 
 
 def demo(*, plain: bool = False, as_json: bool = False, store: str = "raft") -> int:
-    """Run the demo. `store` is raft, pysyncobj, or etcd, which the demo starts itself.
+    """Run the demo. `store` is the name of an engine, whose servers the demo starts itself, or the URL of a database.
+
+    With a URL, the demo has a temporary schema in that database, or a temporary file in that directory.
 
     Returns 0 if all checks passed, else 1. Ctrl-C and SIGTERM raise `KeyboardInterrupt`.
     """

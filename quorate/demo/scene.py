@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple, TypeVar, cast
 
+from quorate.cluster_store import REPLICATED
 from quorate.core import QuorateError
 from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.real.cluster import RealCluster
@@ -66,6 +67,11 @@ class Scene:
     @property
     def now(self) -> float:
         return self.cluster.context.now
+
+    @property
+    def replicated(self) -> bool:
+        """Whether the nodes keep the log themselves, and so have elections and majorities."""
+        return self.cluster.store.engine in REPLICATED
 
     async def start(self) -> None:
         await self._stack.enter_async_context(self.cluster)

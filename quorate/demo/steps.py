@@ -15,6 +15,7 @@ from .scene import Reading, Scene
 from .workload import KEYS, NAMES
 
 BURST = 100  # increments of one counter while it moves
+CUT_S = 4.0  # longer than a session lasts without a renewal
 PROMISES = {
     "counters": "every counter: acknowledged <= value <= attempted",
     "replies": "no value was returned twice, and none came from old state",
@@ -28,14 +29,21 @@ PROMISES = {
 async def start_nodes(scene: Scene) -> None:
     await scene.start()
     pids = {machine.pid for machine in scene.cluster.machines.values()}
-    scene.check("three nodes run in three processes, each with its own data directory", len(pids) == 3)
-    scene.check("they elect a leader, and each has a session", True, f"the leader is {await scene.leader()}")
+    leader = f"the leader is {await scene.leader()}"
+    if scene.replicated:
+        scene.check("three nodes run in three processes, each with its own data directory", len(pids) == 3)
+        scene.check("they elect a leader, and each has a session", True, leader)
+    else:
+        scene.check(
+            "three nodes run in three processes, and share a store", len(pids) == 3, scene.cluster.store.where
+        )
+        scene.check("each has a session, and one leads: it places the singletons", True, leader)
 
 
 async def register_names(scene: Scene) -> None:
     started_s = scene.now
     registered, _ = await scene.take(NAMES, scene.nodes)
-    rate = f"{len(NAMES) / (scene.now - started_s):,.0f} a second, each durable"
+    rate = f"{len(NAMES) / (scene.now - started_s):,.0f} a second, each {'durable' if scene.replicated else 'committed'}"
     scene.check(f"{len(NAMES):,} processes are registered", registered, rate)
 
 
@@ -90,23 +98,50 @@ async def kill_leader(scene: Scene) -> None:
     await scene.cluster.machines[leader].kill()
     taking = scene.meanwhile(scene.take(names, survivors))
     await scene.leader(survivors)
-    scene.check("the others elect a leader", True, f"after {scene.now - killed_s:.2f} s")
+    what = "the others elect a leader" if scene.replicated else "its session ends, and another node leads"
+    scene.check(what, True, f"after {scene.now - killed_s:.2f} s")
     scene.check("its names are released and registered elsewhere, each with a higher fence", *await taking)
     await _check_counters_elsewhere(scene, counters, leader, killed_s)
     await scene.restart(leader)
-    scene.check(
-        "the killed node restarts from its data directory, and all three agree", *await scene.agree_on_names()
-    )
+    source = "its data directory" if scene.replicated else "the store"
+    scene.check(f"the killed node restarts from {source}, and all three agree", *await scene.agree_on_names())
 
 
 async def cut_off(scene: Scene) -> None:
     await scene.settled()
     cut, names, counters = await _aim_at_leader(scene, "cutting off")
+    await (_cut_from_nodes if scene.cluster.store.direct else _cut_from_store)(scene, cut, names, counters)
+
+
+async def _cut_from_nodes(scene: Scene, cut: str, names: list[str], counters: dict[str, Reading]) -> None:
+    """The node still reaches the database, which alone decides who owns what."""
     context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
+    await scene.cluster.isolate(cut)
+    await context.sleep(CUT_S)
+    replies = await context.on(cut, demo.probe)
+    scene.check(
+        "it is cut off from the nodes, but not from the database, so it can still register a name",
+        replies[-1] == "registered",
+        f"replies: {', '.join(replies)}",
+    )
+    scene.check("it keeps its names, and all three nodes agree on that", *await scene.agree_on_names())
+    after = await scene.read(cut, counters)
+    scene.check(
+        "its counters stay, with the same fences, although the other nodes cannot call them",
+        all((one.node, one.fence) == (cut, counters[key].fence) for key, one in after.items()),
+        f"{len(counters)} counters and {len(names)} names, {scene.now - cut_s:.1f} s after the cut",
+    )
+
+
+async def _cut_from_store(scene: Scene, cut: str, names: list[str], counters: dict[str, Reading]) -> None:
+    context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
+    alone, others = (
+        ("the minority", "the majority") if scene.replicated else ("without the store, it", "the others")
+    )
     await scene.cluster.isolate(cut)
     taking = scene.meanwhile(scene.take(names, scene.others(cut)))
     replies = await context.on(cut, demo.probe)
-    scene.check("the minority reports NoQuorum", replies[-1] == "NoQuorum", f"replies: {', '.join(replies)}")
+    scene.check(f"{alone} reports NoQuorum", replies[-1] == "NoQuorum", f"replies: {', '.join(replies)}")
     await scene.until("every claim of the cut-off node has ended", lambda: not demo.held[cut])
     lost_s, taken = scene.now, await taking
     gaps_ms = [1000 * (demo.held_s[name] - demo.released_s[cut, name]) for name in names]
@@ -115,12 +150,10 @@ async def cut_off(scene: Scene) -> None:
         all(gap > 0 for gap in gaps_ms) and not demo.released_while_valid,
         f"by at least {min(gaps_ms, default=0):,.0f} ms, over {len(names)} names",
     )
-    scene.check("its names are registered by the majority, each with a higher fence", *taken)
+    scene.check(f"its names are registered by {others}, each with a higher fence", *taken)
     await _check_counters_elsewhere(scene, counters, cut, cut_s)
     took_s = await scene.at_work()
-    scene.check(
-        "all counters continue on the majority", True, f"each acknowledged again within {took_s:.2f} s"
-    )
+    scene.check(f"all counters continue on {others}", True, f"each acknowledged again within {took_s:.2f} s")
     scene.check("the cut-off node acknowledges nothing", not scene.acknowledged(lost_s, via=[cut]))
     # Writes of the old owners arrive after those of the new ones, as if the network had delayed them.
     accepted = [demo.write(context, key, old.fence, cut) for key, old in counters.items()]
@@ -141,6 +174,8 @@ async def heal(scene: Scene) -> None:
         "increments through every node are acknowledged",
         lambda: all(scene.acknowledged(since_s, via=[node]) for node in scene.nodes),
     )
+    if scene.cluster.store.direct:  # no counter has changed its owner
+        return
     reconciled = [op for op in scene.cluster.context.entries if op.f == "reconciled"]
     scene.check(
         "the cut-off node had acknowledged nothing that the new owners lack",

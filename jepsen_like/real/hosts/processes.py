@@ -98,11 +98,11 @@ class ProcessGroup:
         self._signal_group(signal.SIGKILL)
         await self.wait()
 
-    def terminate(self) -> None:
-        """Send SIGTERM to the leader only."""
+    def terminate(self, number: signal.Signals = signal.SIGTERM) -> None:
+        """Send a signal to the leader only."""
         if self.running:
             with suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGTERM)
+                os.kill(self.pid, number)
 
     async def find_descendants(self) -> None:
         """Let `pause` reach those that have left the process group by now, as the children of `timeout` do."""

@@ -32,6 +32,7 @@ KILL_TIMEOUT_S = 10.0
 
 _NAME = re.compile(r"run-[0-9a-f]{12}")
 _LEDGER = ".processes"
+_ANNEX = ".annex"
 
 
 class Workspace:
@@ -62,6 +63,16 @@ class Workspace:
     def marker(self) -> str:
         """The environment variable that marks a process as this workspace's, whatever its value."""
         return _marker(self.path)
+
+    def annex(self, parent: Path) -> Path:
+        """Create the run's second private directory, in `parent`. It is removed with the first. Raises `HarnessError`."""
+        folder = parent.absolute() / f"quorate-{self.path.name}"
+        try:
+            folder.mkdir(mode=0o700)
+            (self.path / _ANNEX).symlink_to(folder)
+        except OSError as error:
+            raise HarnessError(f"Cannot create a directory in {parent}: {error.strerror}.") from error
+        return folder
 
     def record(self, pid: int) -> None:
         """Add a child of this process to the ledger. It must lead its own session, and not be reaped yet."""
@@ -189,6 +200,8 @@ def _remove(path: Path) -> int:
         killed = kill_processes(lambda: find_processes(_marker(path), None, _recorded_sessions(path)))
         for pid, _ in _ledger(path):
             _remove_faketime_memory(pid)
+        with suppress(FileNotFoundError):
+            shutil.rmtree((path / _ANNEX).readlink())
         shutil.rmtree(path)
     except (OSError, HarnessError) as error:
         raise HarnessError(f"Cannot remove {path}: {error}") from error

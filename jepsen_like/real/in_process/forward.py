@@ -15,9 +15,12 @@ from quorate.core import Network, RealNetwork, Server
 
 
 class Forward:
-    """Listens on 127.0.0.1, and connects each client to `host:port` through `network`."""
+    """Listens `at` an address, and connects each client to `host:port` through `network`."""
 
-    def __init__(self, network: Network, host: str, port: int) -> None:
+    def __init__(
+        self, network: Network, host: str, port: int, *, at: tuple[str, int] = ("127.0.0.1", 0)
+    ) -> None:
+        self._at = at
         self._network = network
         self._target = host, port
         self._server: Server | None = None
@@ -31,7 +34,7 @@ class Forward:
         return self._server.port()
 
     async def __aenter__(self) -> Self:
-        self._server = await RealNetwork().create_server(self._accept, "127.0.0.1", 0)
+        self._server = await RealNetwork().create_server(self._accept, *self._at)
         return self
 
     async def __aexit__(

@@ -103,6 +103,8 @@ def print_start(people: Console, run: RealRun) -> None:
         people.print(
             indented(Text(f"this run writes to the cluster of {spec.attach}, and injects faults into it"))
         )
+    if spec.store != "raft":
+        people.print(indented(Text(f"the store: {run.cluster.store.where or spec.store}")))
     by_reason: dict[str, list[str]] = {}
     for kind, reason in run.choice.left_out:
         by_reason.setdefault(reason, []).append(kind)

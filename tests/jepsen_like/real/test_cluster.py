@@ -16,7 +16,7 @@ SPEC = RealSpec("store", nodes=1, network="proxy")
 
 
 def test_an_unknown_store_is_refused_without_its_password():
-    with pytest.raises(ConfigError, match="must be raft, pysyncobj or etcd") as caught:
+    with pytest.raises(ConfigError, match="must be raft, pysyncobj, etcd, sqlite or postgresql") as caught:
         RealCluster(SPEC, store="etcd://user:secret@127.0.0.1:1/name")
     assert "secret" not in str(caught.value)
 
