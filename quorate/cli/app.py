@@ -249,7 +249,8 @@ def demo(
     store: Annotated[
         str,
         typer.Option(
-            help="Where the nodes keep their names: raft, pysyncobj, or etcd, which the demo starts."
+            help="Where the nodes keep their names: raft, pysyncobj, sqlite, or an etcd or postgresql that the demo starts. "
+            "With sqlite://PATH or postgresql://URL, it uses a temporary file or schema there."
         ),
     ] = "raft",
     plain: Annotated[bool, typer.Option("--plain", help="Print plain lines instead of colours.")] = False,
@@ -257,9 +258,13 @@ def demo(
 ) -> None:
     """Run three nodes on this machine, kill and partition them, and check the guarantees."""
     from quorate.demo import demo as run_demo  # slow to import, and not needed by other commands
+    from quorate.jepsen_like.real.stores import is_store
 
-    if store not in ("raft", "pysyncobj", "etcd"):
-        raise typer.BadParameter(f"{store!r} is not raft, pysyncobj or etcd", param_hint="--store")
+    if not is_store(store):
+        raise typer.BadParameter(
+            "use raft, pysyncobj, etcd, sqlite, postgresql, sqlite://PATH or postgresql://URL",
+            param_hint="--store",
+        )
     raise typer.Exit(run_demo(plain=plain, as_json=json, store=store))
 
 
