@@ -31,6 +31,7 @@ from .names.name_ref import NameRef
 from .names.registration import Entry, Name
 from .names.registry import Page, Registered, Registry
 from .namespace import Namespace
+from .objects.blocking import Own
 from .objects.durable import Durable
 from .objects.only_one import only_one
 from .objects.schedule import cron, every
@@ -71,6 +72,7 @@ __all__ = [
     "Namespace",
     "NotASingleton",
     "NotLocal",
+    "Own",
     "OwnerExited",
     "OwnerTimeout",
     "OwnerUnreachable",

@@ -12,6 +12,11 @@ REAL_RUNTIME = {
     "core/runtime/real_disk.py",
     "core/runtime/systemd.py",
     "core/runtime/fork_guard.py",
+    "core/runtime/guard.py",
+    "core/runtime/guarded_child.py",
+    "core/runtime/interpreter.py",
+    "core/runtime/lifelines.py",
+    "core/runtime/program.py",
     "core/runtime/loop_monitor.py",
     "core/runtime/watchdog_process.py",
     # These ask the outside world for peers. A simulated node is told them.

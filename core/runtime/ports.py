@@ -236,7 +236,7 @@ class Runtime:
 
     `monitor_loop(slow_s)` starts to monitor the running loop for code that blocks it for `slow_s` seconds or more. It is
     None where there are no threads, as in a simulation. `resident_bytes()` returns the memory that the operating system
-    process uses, or None if that is not known.
+    process uses, or None if that is not known. `has_children` says whether the node can start such processes.
     """
 
     network: Network
@@ -245,3 +245,4 @@ class Runtime:
     disk: Disk | None = None
     monitor_loop: Callable[[float], LoopMonitor] | None = None
     resident_bytes: Callable[[], int | None] | None = None
+    has_children: bool = False

@@ -26,6 +26,7 @@ from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its mo
 from zoneinfo import ZoneInfo
 
 from .fork_guard import FORK_GUARD
+from .guarded_child import can_guard
 from .loop_monitor import RealLoopMonitor
 from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
 from .real_disk import RealDisk, sync_fd
@@ -343,7 +344,15 @@ def real_runtime(data_dir: str | Path | None = None) -> Runtime:
     entropy: Entropy = RealEntropy()
     disk: Disk | None = None if data_dir is None else RealDisk(data_dir)
     watch = partial(RealLoopMonitor, clock)
-    return Runtime(network, clock, entropy, disk, monitor_loop=watch, resident_bytes=resident_bytes)
+    return Runtime(
+        network,
+        clock,
+        entropy,
+        disk,
+        monitor_loop=watch,
+        resident_bytes=resident_bytes,
+        has_children=can_guard(),
+    )
 
 
 def resident_bytes() -> int | None:

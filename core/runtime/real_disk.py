@@ -20,6 +20,7 @@ from queue import Empty, SimpleQueue
 from typing import TypeVar
 
 from .fork_guard import FORK_GUARD
+from .lifelines import LIFELINES
 from .ports import SYNC_LIMIT_S, DirectoryLock, File
 
 if sys.platform == "win32":
@@ -263,12 +264,14 @@ class RealFile:
 
 
 class RealDirectoryLock:
-    """An advisory lock on the file `lock`. The operating system releases it when the process ends."""
+    """An advisory lock on the file `lock`. The operating system releases it when the process and its guards have ended."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
         self._had_name = os.fstat(fd).st_nlink > 0  # some file systems do not count names
+        self._process = os.getpid()
         FORK_GUARD.add(fd)
+        LIFELINES.add(fd)
 
     def deleted(self) -> bool:
         """Whether the file has been deleted since, alone or with its directory."""
@@ -277,6 +280,10 @@ class RealDirectoryLock:
     def release(self) -> None:
         fd, self._fd = self._fd, -1
         if fd >= 0:
+            LIFELINES.discard(fd)
+            if sys.platform != "win32" and self._process == os.getpid():
+                with suppress(OSError):  # the guard of another node in this process may have a copy
+                    fcntl.flock(fd, fcntl.LOCK_UN)
             os.close(fd)
 
 

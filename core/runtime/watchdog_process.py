@@ -2,7 +2,8 @@
 
 The parent writes lines into a pipe. The end of that pipe only wakes the child: a process that lives can close it too, and so
 does `exec`. The proof is that the child has another parent, which happens only after the last thread of the old one has
-exited. A process that is stopped, slow or cut off keeps its children.
+exited. A process that is stopped, slow or cut off keeps its children. The proof is complete when the parent's guards have
+exited too (`lifelines.py`).
 """
 
 import os
@@ -15,7 +16,9 @@ from collections.abc import Callable
 from math import ceil
 
 from .fork_guard import FORK_GUARD
+from .lifelines import ROLL
 
+_ROLL = "QUORATE_ROLL"  # in the environment: its descriptor
 LOOK_S = 1.0  # between looks at the parent, in case that another process holds the pipe open
 EXIT_S = 5.0  # for the parent to exit after the pipe has ended
 # All else is left out, because it may contain secrets.
@@ -51,6 +54,7 @@ class WatchdogProcess:
         program = _PROGRAM.format(module=main.__module__, function=main.__name__)
         environment = {name: os.environ[name] for name in _ENVIRONMENT if name in os.environ}
         environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
+        environment[_ROLL] = str(ROLL.open())
         # The end for reading stays open here too, so that a write never raises SIGPIPE.
         self._reading, self._writing = os.pipe()
         try:
@@ -61,6 +65,7 @@ class WatchdogProcess:
                 stdin=self._reading,
                 stdout=subprocess.DEVNULL,
                 env=environment,
+                pass_fds=[ROLL.fd()],
                 start_new_session=True,
             )
         except BaseException:
@@ -109,11 +114,15 @@ def last_line_of(parent: int, meanwhile: Callable[[bytes], object] = lambda line
         if last is not None:
             meanwhile(last)
     give_up_at = time.monotonic() + EXIT_S
-    while os.getppid() == parent or (sys.platform != "linux" and _exists(parent)):  # a debugger may adopt it
+    while _lives(parent) or not ROLL.is_empty(int(os.environ[_ROLL])):
         if time.monotonic() > give_up_at:
             return None
         time.sleep(0.001)
     return last
+
+
+def _lives(parent: int) -> bool:
+    return os.getppid() == parent or (sys.platform != "linux" and _exists(parent))  # a debugger may adopt it
 
 
 def _exists(process: int) -> bool:

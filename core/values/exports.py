@@ -27,6 +27,12 @@ def runs_as(thing: object) -> Code | None:
     return getattr(thing, "_quorate_runs_as", None) if isinstance(thing, type) else None
 
 
+def declared(thing: object) -> object:
+    """The class that is exported in place of a function with `@cron` or `@every`. Anything else is returned unchanged."""
+    declare = getattr(thing, "__dict__", {}).get("_quorate_declares")
+    return thing if declare is None else declare(thing)
+
+
 @dataclasses.dataclass(frozen=True, slots=True, eq=False)
 class Factory:
     """A class to export, under `name` if that is given, with the arguments for the instances that the cluster starts."""
@@ -54,7 +60,8 @@ class Exports:
 
         It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, msgspec struct or
         pydantic model, a named tuple, an enum or an exception type. It can also be the result of `factory` or
-        `register_type`, or other `Exports`. Exporting the same object twice has no effect.
+        `register_type`, a function with `@only_one`, `@cron` or `@every`, or other `Exports`.
+        Exporting the same object twice has no effect.
 
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
@@ -72,6 +79,8 @@ class Exports:
             self._factories[thing.kind] = thing
         elif isinstance(thing, RegisteredType):
             self._register(thing, name or thing.name, tuple(formerly))
+        elif (kind := declared(thing)) is not thing:
+            self.export(kind, name, formerly=formerly)
         elif (problem := self._problem(thing)) is not None:
             raise ConfigError(f"{thing!r:.200} cannot be exported: {problem}")
         else:
@@ -160,10 +169,11 @@ class Exports:
                 return None
             if (names := field_names_of(thing)) is not None:
                 return why_not_whole(thing, names)
+        hint = ". To run a function, give it @quorate.only_one, @quorate.cron or @quorate.every"
         return (
             "only GenServer and EventHandler classes, async def bodies, frozen dataclasses, structs and models, named "
             "tuples, enums and exception types can be exported; for other classes, export quorate.register_type(...)"
-        )
+        ) + hint * inspect.isfunction(thing)
 
 
 def default_name(thing: object) -> str:
@@ -175,11 +185,11 @@ def default_name(thing: object) -> str:
         return str(vars(thing)["_quorate_name"])
     module = getattr(thing, "__module__", "")
     if module == "__main__":
-        module = _name_of_main(sys.modules.get("__main__"))
+        module = name_of_main(sys.modules.get("__main__"))
     return f"{module}.{getattr(thing, '__qualname__', '')}"
 
 
-def _name_of_main(main: ModuleType | None) -> str:
+def name_of_main(main: ModuleType | None) -> str:
     """The name under which the main module would be imported, or `__main__` if it is unknown."""
     spec = getattr(main, "__spec__", None)
     if spec is not None:  # python -m shop.ledger

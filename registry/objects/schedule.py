@@ -8,16 +8,25 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
-from inspect import Parameter, iscoroutinefunction, signature
+from functools import cache, partial
+from inspect import (
+    BoundArguments,
+    Parameter,
+    isasyncgenfunction,
+    iscoroutinefunction,
+    isgeneratorfunction,
+    signature,
+)
 from math import floor
 from typing import Any, Literal, Protocol, TypeVar
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-from quorate.core import Clock, current_log, sleep
+from quorate.core import Clock, ConfigError, current_log, sleep
+from quorate.core.runtime.program import Origin
 from quorate.registry.logs import LOGGER
+from quorate.registry.records.keys import encode_name
 
 F = TypeVar("F", bound=Callable[..., Any])
 Missed = Literal["skip", "once", "all"]
@@ -26,6 +35,10 @@ WAIT_S = 60.0  # at most, before the wall clock is read again, because it may ha
 CLOCKS_S = 3600.0  # by which the clocks of two nodes may differ
 # By this much, this node's clock may be set back before a job that keeps no record goes by the new time.
 SET_BACK_S = 60.0
+
+
+class Interrupted(RuntimeError):
+    """A child process was ended from outside. Its singleton starts again, and a job's run counts as interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,27 +104,37 @@ class Cron(Schedule):
         return f"{self.expression} {self.zone}"
 
 
-def every(period_s: float, *, missed: Missed = "skip", repeat: bool = True) -> Callable[[F], F]:
-    """Run an `async def` method of a singleton every `period_s` seconds.
+def every(
+    period_s: float, *, missed: Missed = "skip", repeat: bool = True, name: str | None = None
+) -> Callable[[F], F]:
+    """Run a function, or an `async def` method of a singleton, every `period_s` seconds.
 
-    The times are multiples of the period since 1970, so a move does not shift them. `missed` and `repeat` are described at `cron`.
+    The times are multiples of the period since 1970, so a move does not shift them. The rest is described at `cron`.
     """
     if isinstance(period_s, bool) or not isinstance(period_s, int | float):
         raise TypeError(f"every() takes a number of seconds, as in @every(30), not {period_s!r:.100}")
     if not 0 < period_s < float("inf"):
         raise ValueError(f"a period must be over 0 seconds, not {period_s:g}")
-    return _scheduled(Period(missed, repeat, "UTC", period_s))
+    return _scheduled(Period(missed, repeat, "UTC", period_s), name)
 
 
 def cron(
-    expression: str, *, tz: str | ZoneInfo = "UTC", missed: Missed = "once", repeat: bool = True
+    expression: str,
+    *,
+    tz: str | ZoneInfo = "UTC",
+    missed: Missed = "once",
+    repeat: bool = True,
+    name: str | None = None,
 ) -> Callable[[F], F]:
-    """Run an `async def` method of a singleton at the times of a cron expression, as of Debian's cron.
+    """Run a function, or an `async def` method of a singleton, at the times of a cron expression, as of Debian's cron.
 
         @quorate.cron("*/5 * * * *", tz="Europe/Berlin")
         async def report(self, at: datetime) -> None: ...
 
     `at`, which may be left out, is the time for which it runs.
+
+    A function runs on one of the nodes that export it, as the singleton `name` (by default "module.function"). If it has a parameter
+    `own`, that is as for `only_one`. A plain `def` function runs in a child process. A method runs while its singleton does.
 
     `missed`: if no node could run it for a while, it then runs once, for each time ("all"), or not at all ("skip").
 
@@ -131,32 +154,99 @@ def cron(
         raise ValueError(f"invalid cron expression {expression!r}: {error}") from None
     except (KeyError, ValueError):
         raise ValueError(f"unknown time zone {str(tz)!r}") from None
-    return _scheduled(schedule)
+    return _scheduled(schedule, name)
 
 
-def _scheduled(schedule: Schedule) -> Callable[[F], F]:
+def _scheduled(schedule: Schedule, singleton: str | None) -> Callable[[F], F]:
     if schedule.missed not in ("skip", "once", "all"):
         raise ValueError(f'missed must be "skip", "once" or "all", not {schedule.missed!r}')
+    if singleton is not None and not (isinstance(singleton, str) and singleton):
+        raise TypeError(f"the name of a job must be a str that is not empty, not {singleton!r:.100}")
 
     def declare(method: F) -> F:
         name = getattr(method, "__qualname__", repr(method))
+        is_method = _is_method(method)
         if not iscoroutinefunction(method):
-            raise TypeError(f"{name} must be an `async def` method")
+            if is_method:
+                raise TypeError(
+                    f"{name} must be an `async def` method. Only a function outside of a class may block"
+                )
+            require_plain(method)
+        if is_method and singleton is not None:
+            raise TypeError(f"{name} is a method, so it has the name of its singleton; leave out name=")
         if hasattr(method, "_quorate_schedule"):
             raise TypeError(f"{name} has times already; use a second method that calls the first")
         parameters = list(signature(method).parameters.values())[1:]
         if sum(one.default is one.empty and one.kind is not Parameter.VAR_KEYWORD for one in parameters) > 1:
             raise TypeError(f"{name} must take no argument, or one: the time for which it runs")
         method._quorate_schedule = schedule  # type: ignore[attr-defined]
+        if not is_method:
+            vars(method)["_quorate_declares"] = cache(partial(_declared, schedule, singleton, Origin.here()))
         return method
 
     return declare
 
 
+def _is_method(function: Callable[..., object]) -> bool:
+    scope = getattr(function, "__qualname__", "").rpartition(".")[0]
+    in_class = bool(scope) and not scope.endswith("<locals>")
+    return in_class or not callable(function) or list(signature(function).parameters)[:1] == ["self"]
+
+
+def require_plain(function: object) -> None:
+    """Raise `TypeError` unless this is a function that does its work when it is called."""
+    named = callable(function) and hasattr(function, "__qualname__") and not isinstance(function, type)
+    if not named or isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError(
+            f"{function!r:.100} must be an `async def` function, or a plain `def` function, without `yield`"
+        )
+
+
+def _declared(schedule: Schedule, name: str | None, origin: Origin, function: Callable[..., object]) -> type:
+    """The class for a function that is exported. Until then, the function may still be wrapped, or become a method."""
+    from .functions import job_class  # which needs `Singleton`, as that needs this module
+
+    try:
+        _arguments(function, None, None)
+    except TypeError:
+        raise ConfigError(
+            f"the job {function.__qualname__} can take only the time for which it runs, and `own`"
+        ) from None
+    if name is not None:
+        encode_name(name)
+    return job_class(function, schedule, name, origin)
+
+
+def _arguments(function: Callable[..., object], at: object, own: object) -> BoundArguments:
+    """The parameter `own` gets the owner, and the first other one the time. Raises `TypeError` if further ones need a value."""
+    takes = signature(function)
+    names = [
+        one.name for one in takes.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+    ]
+    given = takes.bind_partial()
+    given.arguments.update(dict.fromkeys([one for one in names if one != "own"][:1], at))
+    if "own" in names:
+        given.arguments["own"] = own
+    return takes.bind(*given.args, **given.kwargs)
+
+
+def call_job(function: Callable[..., Any], at: datetime, own: object) -> Any:
+    """Call a function with `@cron` or `@every`."""
+    given = _arguments(function, at, own)
+    return function(*given.args, **given.kwargs)
+
+
 def schedules_of(kind: type) -> dict[str, Schedule]:
     """The jobs of a class, by the names of their methods."""
     found = {name: getattr(getattr(kind, name, None), "_quorate_schedule", None) for name in dir(kind)}
-    return {name: schedule for name, schedule in found.items() if schedule is not None}
+    jobs = {name: one for name, one in found.items() if one is not None and name != "_quorate_function"}
+    for name in jobs:
+        method = getattr(kind, name)
+        if hasattr(method, "_quorate_declares") and not (
+            iscoroutinefunction(method) or hasattr(method, "__wrapped__")
+        ):
+            raise TypeError(f"{kind.__qualname__}.{name} must be an `async def` method")
+    return jobs
 
 
 def job_id(name: str, schedule: Schedule) -> str:
@@ -266,9 +356,11 @@ async def run_job(
     memory: Memory,
     work: Work,
     clock: Clock,
+    label: str | None = None,
 ) -> None:
-    """Run a job at its times, for ever. A run counts as done when `save` has made its changes durable."""
+    """Run a job at its times, for ever. A run counts as done when `save` has made its changes durable. `label` is for the log."""
     job, takes_time = job_id(name, schedule), bool(signature(method).parameters)
+    name = label or name
     kept = schedule.missed != "skip"
     recorded, now = memory.job_done(job) if kept else None, clock.wall()
     times = Timetable(schedule, now if recorded is None else recorded, now)
@@ -280,6 +372,8 @@ async def run_job(
         time = (datetime.fromtimestamp(at, ZoneInfo(schedule.zone)),) if takes_time else ()
         try:
             await apart(partial(method, *time))
+        except Interrupted:
+            raise
         except Exception as error:  # noqa: BLE001 -- whatever the user's job raises
             current_log(LOGGER, name).error(
                 "the job %s has failed, and runs again at its next time", name, exc_info=error

@@ -30,6 +30,7 @@ from quorate.registry.logs import LOGGER
 from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
+from .children import Children
 from .reminders import Due, Reminder, Reminders, first_time
 from .schedule import Schedule, Work, apart, run_job, schedules_of
 from .versions import marked, upgraded
@@ -87,6 +88,8 @@ class HostServices(Protocol):
     def reminders(self, fence: int) -> Reminders: ...
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
+
+    def children(self) -> Children: ...
 
     def last_save(self) -> LastSave: ...
 
@@ -181,7 +184,7 @@ class Singleton(GenServer, Generic[State]):
     node: Any = _OwnNode()
     _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
-    _quorate_only_one: ClassVar[object] = None  # the name of the singleton that `@only_one` declares
+    _quorate_only_one: ClassVar[object] = None  # the name of the singleton that its export starts
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
     _quorate_hands_over: ClassVar[bool] = False  # the same for `hand_over`
     _quorate_reconciles: ClassVar[bool] = False  # the same for `reconcile`
@@ -546,10 +549,11 @@ async def _take_over(server: Singleton[Any], state: object, control: ProcessCont
     if type(server)._quorate_jobs:
         work, clock = Work(), server._quorate_cell.kernel.clock
         server._quorate_work = work
+        label = None if server._quorate_only_one is None else str(server.name)
         for name, schedule in type(server)._quorate_jobs.items():
             assert keeper is not None
             job = getattr(server, name)
-            await tasks.run(run_job, name, job, server._quorate_save, schedule, keeper, work, clock)
+            await tasks.run(run_job, name, job, server._quorate_save, schedule, keeper, work, clock, label)
 
 
 async def _run(server: Singleton[Any]) -> None:

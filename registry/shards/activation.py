@@ -26,6 +26,7 @@ from quorate.core import (
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.children import Children
 from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.schedule import job_id
 from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
@@ -73,6 +74,7 @@ class Activation:
 
     __slots__ = (
         "_acted",
+        "_children",
         "_jobs",
         "_retiring",
         "_returned",
@@ -96,6 +98,7 @@ class Activation:
         self.control: ProcessControl | None = None
         self.error: object = None
         self._acted = False  # see `used`
+        self._children: Children | None = None
         self._jobs: GuardedRecord | None = None  # until when its periodic jobs have run
         self._retiring: Pending[Exception | None] | None = None  # the deletion, while it is in progress
         self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
@@ -281,6 +284,8 @@ class Activation:
 
     def interrupt(self) -> None:
         """Cancel all that it does, because its lease is lost."""
+        if self._children is not None:
+            self._children.kill()
         if self.control is not None and self.control.dependents is not None:
             self.control.interrupt()
             self.control.dependents.end()
@@ -293,7 +298,7 @@ class Activation:
         assert control is not None and control.dependents is not None and server is not None
         if not server._quorate_stops_plainly or control.dependents or self._retiring:
             return None
-        if not control.cell.at_rest():
+        if not control.cell.at_rest() or self._children:
             return None
         control.dependents.end()
         control.dependents.exempt()
@@ -313,6 +318,8 @@ class Activation:
         if begun is None or isinstance(begun, Handed):
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await dependents.ended()
+        if self._children:
+            await self._children.ended()
         if isinstance(begun, Handed):
             return begun
 
@@ -365,7 +372,7 @@ class Activation:
     def _exited(self, reason: object) -> None:
         """The process is dead. The activation is over when everything that it has started is, too."""
         assert self.control is not None
-        if self._retiring is not None or self.control.dependents:
+        if self._retiring is not None or self.control.dependents or self._children:
             self.shard.site.task(self._last_down(reason))
         else:
             self._gone(reason)
@@ -373,6 +380,8 @@ class Activation:
     async def _last_down(self, reason: object) -> None:
         assert self.control is not None and self.control.dependents is not None
         await self.control.dependents.ended()
+        if self._children:
+            await self._children.ended()
         await self.not_retiring()
         self._gone(reason)
 
@@ -407,6 +416,12 @@ class Activation:
             await self.shard.states.save(self, state, merged)
         except ClaimLost:
             raise ClaimLost(self.term, fence) from None
+
+    def children(self) -> Children:
+        if self._children is None:
+            self._children = Children(self.shard.lease.lasts_s, self.shard.site.task)
+            self.shard.site.children.add(self._children)
+        return self._children
 
     def last_save(self) -> LastSave:
         return LastSave(self.shard.states.last(self))

@@ -6,10 +6,12 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
+from weakref import WeakSet
 
 from quorate.consensus import Store
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.registry.logs import log_about
+from quorate.registry.objects.children import Children
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.records.directory import Directory
@@ -67,6 +69,7 @@ class Site:
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
+        self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock, transport.task)
         self.stores = Stores(store, self.groups, self.clock, transport.task, states)
         node.exports.export(Versioned, "quorate.Versioned")
@@ -74,6 +77,14 @@ class Site:
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
+
+    async def kill_children(self) -> None:
+        """Wait until no child process is left. Only then may the session be closed, which lets other nodes take over."""
+        left = list(self.children)
+        for children in left:
+            children.kill()
+        for children in left:
+            await children.ended()
 
     def latest_router(self, node: str) -> Pid | None:
         """The process of a node that sends messages to shards, if the node has a session."""

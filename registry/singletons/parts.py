@@ -4,6 +4,7 @@ They are `directory` (what the store says), `wants` (which singletons should run
 here), `router` (where messages go) and `record` (what this node offers), all inside one `transport`.
 """
 
+import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -35,6 +36,8 @@ log = logging.getLogger("quorate.registry")
 TICK_S = 0.5
 STOOD_S = 0.25  # a loop that did not run for this long may have cost its node the session
 RETRY_S = 0.2
+UNSTARTED_S = 5.0  # for the program to start a class with jobs, before the log warns
+SCAN = 1000  # singletons that are looked at in one turn of the loop
 MANY = 10_000  # singletons with an owner each, of which the log warns
 
 Get = Callable[[Name[Any]], Awaitable[object]]
@@ -71,7 +74,7 @@ class Parts:
         self._tick_timer: Timer | None = None
         self._due = self._clock.monotonic()  # when the next tick is due
         self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
-        self._only_ones: set[type] = set()  # functions with `@only_one` that have been started
+        self._exported: set[type] = set()  # the classes that `_start_exported` has seen
         self._many = MANY
 
     def open(self, get: Get) -> None:
@@ -90,6 +93,7 @@ class Parts:
         self._leader_watch.cancel()
         self.directory.close()
         self.sweeper.close()
+        await self.host.site.kill_children()
         await self.router.close()
         await self.transport.close()
         await self.host.keeper.close()
@@ -196,22 +200,39 @@ class Parts:
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)
         self.controller.tick()
-        self._start_only_ones(get)
+        self._start_exported(get)
         self._warn_of_many()
 
-    def _start_only_ones(self, get: Get) -> None:
-        """Look for functions with `@only_one` that were exported since."""
+    def _start_exported(self, get: Get) -> None:
+        """Look for functions, and classes with jobs, that were exported since."""
         for kind in self._node.exports.servers().values():
-            if (
-                issubclass(kind, Singleton)
-                and kind._quorate_only_one is not None
-                and kind not in self._only_ones
-            ):
-                self._only_ones.add(kind)
-                self.transport.task(self._start_only_one(get, Name(kind, kind._quorate_only_one)))
+            if issubclass(kind, Singleton) and kind not in self._exported:
+                self._exported.add(kind)
+                if kind._quorate_only_one is not None:
+                    self.transport.task(self._start_only_one(get, Name(kind, kind._quorate_only_one)))
+                elif kind._quorate_jobs:
+                    self.transport.task(self._warn_if_unstarted(kind))
+
+    async def _warn_if_unstarted(self, kind: type[Singleton[Any]]) -> None:
+        directory, exports = self.directory, self._node.exports
+        await sleep(self._clock, UNSTARTED_S)
+        while self._store.session.age_s() < UNSTARTED_S or not directory.up_to_date:
+            await sleep(self._clock, TICK_S)
+        specs = [*directory.wants.values(), *directory.partitioned.values()]
+        for first in range(0, len(specs), SCAN):
+            if any(exports.startable(spec.kind) is kind for spec in specs[first : first + SCAN]):
+                return
+            await asyncio.sleep(0)
+        log.warning(
+            "the jobs of %s (%s) do not run, because nothing has started a singleton of that class. Start one with "
+            '`await node.singleton(quorate.Name(%s, "a name"))` or `quorate ensure`, or export the jobs as functions',
+            exports.known_as(kind),
+            ", ".join(kind._quorate_jobs),
+            kind.__name__,
+        )
 
     async def _start_only_one(self, get: Get, name: Name[Any]) -> None:
-        """Have the function of `@only_one` run."""
+        """Have an exported function run."""
         while True:
             try:
                 await get(name)

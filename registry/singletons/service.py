@@ -22,6 +22,8 @@ from quorate.core import (
 )
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.names.registration import Name, term_of
+from quorate.registry.objects.blocking import require_runnable
+from quorate.registry.objects.functions import Function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
 from quorate.registry.placement.identities import displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
@@ -100,13 +102,15 @@ class Singletons:
         """Run the singletons that are assigned to this node, and offer the states that are parked here.
 
         Raises `NotASingleton` for an exported class that cannot be started, and `ConfigError` for one whose declared state
-        cannot be stored.
+        cannot be stored, or for a plain `def` function that cannot run here.
         """
         for kind in self._node.exports.servers().values():
             if issubclass(kind, Singleton):
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
+            if issubclass(kind, Function) and kind._quorate_blocks:
+                require_runnable(kind._quorate_function, self._node.runtime)
         self._parts.open(self.get)
 
     async def get(self, name: Name[S], *, pin: str | None = None, timeout_s: float | None = None) -> Ref[S]:

@@ -1,0 +1,202 @@
+"""A child process that runs only while a lease lasts. This is the node's side of `guard.py`."""
+
+import asyncio
+import errno
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from contextvars import Context
+from typing import NamedTuple
+
+from . import guard
+from .fork_guard import FORK_GUARD
+from .lifelines import LIFELINES, ROLL
+
+PASSED = "QUORATE_FDS"  # in the environment
+KILL_S = 0.05  # the guard kills this long before the lease can end
+RENEW_S = (0.005, 0.25)  # the least and the most time between two deadlines that it is sent
+
+
+class Ending(NamedTuple):
+    """How a child has ended. `code` is its exit code, the negative number of a signal, or the `errno` if it has not started."""
+
+    why: str
+    code: int
+
+    @property
+    def cut_short(self) -> bool:
+        """Whether the node, the guard, or a SIGTERM for the whole service has ended it."""
+        return self.why not in (guard.EXITED, guard.REFUSED) or self.code == -signal.SIGTERM
+
+    @property
+    def overdue(self) -> bool:
+        """Whether it was killed because it did not stop in time."""
+        return self == (guard.STOPPED, -signal.SIGKILL)
+
+    def __str__(self) -> str:
+        match self.why:
+            case guard.REFUSED:
+                return f"cannot be started: {os.strerror(self.code)}"
+            case guard.EXPIRED:
+                return "was killed, because the lease was not renewed in time"
+            case guard.UNGUARDED:
+                return "was killed, because its guard process has died"
+            case _ if self.code < 0:
+                return f"was ended by signal {-self.code} ({signal.strsignal(-self.code)})"
+            case _:
+                return f"has exited with code {self.code}"
+
+
+def can_guard() -> bool:
+    """Whether this system has process groups, and an interpreter to start."""
+    return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
+
+
+def python() -> str:
+    """The interpreter of this program. In a server that embeds Python, `sys.executable` may be the server."""
+    beside = os.path.join(sys.exec_prefix, "bin", f"python3.{sys.version_info.minor}")
+    embedded = not os.path.basename(sys.executable).lower().startswith("py")
+    return beside if embedded and os.path.exists(beside) else sys.executable
+
+
+class GuardedChild:
+    """Runs a command for as long as `lasts_s()`, the seconds that are left of a lease, is positive. Use it on one event loop.
+
+    `environment` is added to that of this process. The command shares stdout and stderr with it, and with `stdin` also that.
+    It inherits copies of `fds`, whose numbers are in `PASSED`. What it leaves running when it exits is ended as by `stop`.
+    A thread starts the guard and waits for it, so nothing blocks the loop. Raises `OSError`.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        lasts_s: Callable[[], float],
+        *,
+        grace_s: float,
+        environment: Mapping[str, str],
+        stdin: bool = False,
+        fds: Sequence[int] = (),
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._lasts_s = lasts_s
+        self._stops = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._over = asyncio.Event()
+        self.ending: Ending | None = None
+        with ExitStack() as own, ExitStack() as lent:
+            # The end for reading stays open here too, so that a write never raises SIGPIPE.
+            orders, self._orders = (_kept(own, fd) for fd in os.pipe())
+            os.set_blocking(self._orders, False)
+            reports, report = os.pipe()
+            _kept(own, reports)
+            _kept(lent, report)
+            passed, lifelines = [_kept(lent, os.dup(fd)) for fd in fds], _copies_of_lifelines(lent)
+            lists = [os.getpid(), orders, report, ROLL.fd()], passed, lifelines
+            inherited = [fd for fd in (*lists[0][1:], *passed, *lifelines) if fd >= 0]
+            numbers = [" ".join(map(str, one)) for one in lists]
+            variables = {**os.environ, **environment, **({PASSED: numbers[1]} if fds else {})}
+            self._own, self._lent = own.pop_all(), lent.pop_all()
+
+        def start() -> "subprocess.Popen[bytes]":
+            return subprocess.Popen(
+                [python(), "-P", "-S", guard.__file__, *numbers, str(grace_s), *command],
+                stdin=None if stdin else subprocess.DEVNULL,
+                env=variables,
+                pass_fds=inherited,
+                start_new_session=True,
+            )
+
+        self._renew()
+        try:
+            threading.Thread(
+                target=self._attend, args=(start, reports), name="quorate-guard", daemon=True
+            ).start()
+        except RuntimeError:  # there are too many threads, or the interpreter exits
+            self._lent.close()
+            self._ended(Ending(guard.REFUSED, errno.EAGAIN))
+
+    @property
+    def running(self) -> bool:
+        """Whether it has neither ended, nor been told to."""
+        return self.ending is None and not self._stops
+
+    def stop(self) -> None:
+        """Send SIGTERM to the command and all that it has started, and SIGKILL after `grace_s`."""
+        self._stops = True
+        self._renew()
+
+    def kill(self) -> None:
+        self._lasts_s = lambda: 0.0
+        self.stop()
+
+    async def ended(self) -> Ending:
+        """Wait until nothing is left of the command."""
+        await self._over.wait()
+        assert self.ending is not None
+        return self.ending
+
+    def _renew(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.ending is not None:
+            return
+        now = guard.now()  # first, so that a pause between the two readings makes the deadline earlier
+        left_s = self._lasts_s() - KILL_S
+        with suppress(BlockingIOError):
+            os.write(self._orders, guard.ORDER.pack(now + left_s, self._stops))
+        least_s, most_s = RENEW_S
+        again_s = min(max(left_s / 8, least_s), most_s) if left_s > 0 else most_s
+        self._timer = self._loop.call_later(again_s, self._renew, context=Context())
+
+    def _attend(self, start: "Callable[[], subprocess.Popen[bytes]]", reports: int) -> None:
+        """In the thread. The guard reports when nothing is left. Without a report, the pipe ends when the backstop has exited too."""
+        # The guard inherits this, so a signal for the whole service does not end it while it starts.
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
+        try:
+            with self._lent:
+                backstop = start()
+        except (OSError, ValueError) as error:
+            ending = Ending(guard.REFUSED, getattr(error, "errno", None) or errno.EINVAL)
+        else:
+            words = os.read(reports, 4096).split()
+            backstop.wait()
+            self._linger()
+            ending = (
+                Ending(words[0].decode(), int(words[1]))
+                if words
+                else Ending(guard.UNGUARDED, -signal.SIGKILL)
+            )
+        try:
+            self._loop.call_soon_threadsafe(self._ended, ending, context=Context())
+        except RuntimeError:  # the loop is closed
+            self._own.close()
+
+    def _linger(self) -> None:
+        """In the thread, before the end is announced."""
+
+    def _ended(self, ending: Ending) -> None:
+        self.ending = ending
+        self._renew()
+        self._own.close()
+        self._over.set()
+
+
+def _kept(stack: ExitStack, fd: int) -> int:
+    stack.callback(os.close, fd)
+    FORK_GUARD.add(fd)
+    return fd
+
+
+def _copies_of_lifelines(stack: ExitStack) -> list[int]:
+    copies: list[int] = []
+    for fd in tuple(LIFELINES):
+        try:
+            copies.append(_kept(stack, os.dup(fd)))
+        except OSError as error:
+            if error.errno != errno.EBADF:  # otherwise another node has just closed it
+                raise
+    return copies

@@ -1,0 +1,230 @@
+"""A fresh Python interpreter as a guarded child, with messages to and from it, and its log. Both sides are here.
+
+It is no fork, because a fork of a process with threads inherits locks that nobody releases, half-imported modules, and the
+connections of every pool. Messages are msgpack on a pair of sockets. Log records are lines of JSON on a pipe of their own, so
+that any thread or fork of the child may write them.
+"""
+
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import msgpack
+
+from .fork_guard import FORK_GUARD
+from .guarded_child import PASSED, Ending, GuardedChild, python
+from .program import IN_CHILD, SCRIPT
+
+LOG_S = 1.0  # for the handlers to write the last records of a child that has ended
+_PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from {module} import {function}; {function}()"
+_HEADER_BYTES = 4
+
+
+def _frame(message: object) -> bytes:
+    data: bytes = msgpack.Packer(unicode_errors="surrogatepass").pack(message)
+    return len(data).to_bytes(_HEADER_BYTES) + data
+
+
+def _message(data: bytes) -> Any:
+    return msgpack.unpackb(data, unicode_errors="surrogatepass")
+
+
+class Interpreter(GuardedChild):
+    """The parent's side. The child runs `main()`, which creates a `Parent`. `label` is for `ps`.
+
+    Its log records get the attributes `fields`. They reach the handlers of this process in a thread, because those may block.
+    """
+
+    def __init__(
+        self,
+        main: Callable[[], object],
+        label: str,
+        fields: Mapping[str, object],
+        lasts_s: Callable[[], float],
+        *,
+        grace_s: float,
+        environment: Mapping[str, str],
+    ) -> None:
+        program = _PROGRAM.format(module=main.__module__, function=main.__name__)
+        options = ["-u", *["-O"] * sys.flags.optimize, f"-Xutf8={sys.flags.utf8_mode}"]
+        command = [python(), *options, "-c", program, label, *map(os.path.abspath, sys.path)]
+        self._socket, theirs = socket.socketpair()
+        self._socket.setblocking(False)
+        self._exchanges = False
+        self._greeting = _frame([sys.argv, _levels(), logging.root.manager.disable])
+        records, log = os.pipe()
+        try:
+            for fd in (self._socket.fileno(), records, log):
+                FORK_GUARD.add(fd)
+            self._logging = threading.Thread(
+                target=_handle_records, args=(records, fields), name="quorate-log", daemon=True
+            )
+            self._logging.start()
+            variables = {**environment, IN_CHILD: "1"}
+            super().__init__(
+                command, lasts_s, grace_s=grace_s, environment=variables, fds=(theirs.fileno(), log)
+            )
+        except BaseException:
+            self._socket.close()
+            raise
+        finally:
+            theirs.close()
+            os.close(log)
+
+    async def exchange(self, message: object) -> Any:
+        """Send a message, and return the child's next one. None: it has ended, or is about to."""
+        greeting, self._greeting, self._exchanges = self._greeting, b"", True
+        try:
+            if self.ending is None:
+                await self._loop.sock_sendall(self._socket, greeting + _frame(message))
+                return _message(await self._read(int.from_bytes(await self._read(_HEADER_BYTES))))
+        except (OSError, EOFError):
+            pass
+        finally:
+            self._exchanges = False
+            if self.ending is not None:
+                self._socket.close()
+        return None
+
+    async def _read(self, size_bytes: int) -> bytes:
+        data = bytearray()
+        while len(data) < size_bytes:
+            if not (more := await self._loop.sock_recv(self._socket, size_bytes - len(data))):
+                raise EOFError
+            data += more
+        return bytes(data)
+
+    def _linger(self) -> None:
+        self._logging.join(LOG_S)
+
+    def _ended(self, ending: Ending) -> None:
+        super()._ended(ending)
+        if not self._exchanges:
+            self._socket.close()
+        with suppress(OSError):  # another process may have inherited the child's end
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+
+def _loggers() -> list[logging.Logger]:
+    known = list(logging.root.manager.loggerDict.values())
+    return [logging.root, *[one for one in known if isinstance(one, logging.Logger)]]
+
+
+def _levels() -> dict[str, int]:
+    levels = {one.name: one.level for one in _loggers() if one.level or one is logging.root}
+    return levels | ({SCRIPT: levels["__main__"]} if "__main__" in levels else {})
+
+
+def _handle_records(fd: int, fields: Mapping[str, object]) -> None:
+    with open(fd, "rb") as lines:
+        for line in lines:
+            try:
+                record = logging.makeLogRecord({**fields, **json.loads(line)})
+            except (ValueError, TypeError):  # the child was killed while it wrote
+                continue
+            if record.name == SCRIPT:
+                record.name = sys.modules["__main__"].__name__
+            try:
+                logging.getLogger(record.name).handle(record)
+            except Exception:  # noqa: BLE001 -- the application's handlers and filters may raise anything
+                traceback.print_exc()
+
+
+class Parent:
+    """The child's side. The first SIGTERM raises `SystemExit` in the main thread, and sets `terminated`."""
+
+    def __init__(self) -> None:
+        channel, log = map(int, os.environ.pop(PASSED).split())
+        for fd in (channel, log):
+            os.set_inheritable(fd, False)
+        self._socket = socket.socket(fileno=channel)
+        self._socket.setblocking(True)
+        self._incoming = self._socket.makefile("rb")
+        self._handler = _Forwarder(log, self)
+        self._lock = threading.Lock()
+        self._shields = 0
+        self._owes_exit = self.terminated = False
+        FORK_GUARD.add(channel)  # which also gives a fork the default for SIGTERM
+        sys.argv[:], self._levels, self._disabled = self.receive()
+
+    def take_charge(self) -> None:
+        """Replace the log handlers and the handler for SIGTERM, which the program's imports may have set."""
+        for logger in _loggers():
+            logger.handlers, logger.filters, logger.propagate, logger.disabled = [], [], True, False
+        for name, level in self._levels.items():
+            logging.getLogger(name).setLevel(level)
+        logging.disable(self._disabled)
+        logging.root.addHandler(self._handler)
+        signal.signal(signal.SIGTERM, self._terminate)
+
+    def ignore_sigterm(self) -> bool:
+        """Returns whether one has arrived before."""
+        signal.signal(signal.SIGTERM, lambda *_: None)
+        return self.terminated
+
+    def receive(self) -> Any:
+        size_bytes = int.from_bytes(self._incoming.read(_HEADER_BYTES))
+        if not size_bytes:
+            raise SystemExit(1)  # the parent is dead
+        return _message(self._incoming.read(size_bytes))
+
+    def send(self, message: object) -> None:
+        with self.shielded(), self._lock:
+            self._socket.sendall(_frame(message))
+
+    def ask(self, message: object) -> Any:
+        """Send a message, and return the reply. Any thread may call this."""
+        with self.shielded(), self._lock:
+            self._socket.sendall(_frame(message))
+            return self.receive()
+
+    @contextmanager
+    def shielded(self) -> Iterator[None]:
+        """Put off the exception for SIGTERM, which would leave half a message."""
+        main = threading.current_thread() is threading.main_thread()
+        if main:
+            self._shields += 1
+        try:
+            yield
+        finally:
+            if main:
+                self._shields -= 1
+                self._exit_if_owed()
+
+    def _terminate(self, *_: object) -> None:
+        if not self.terminated:
+            self._owes_exit = self.terminated = True
+            self._exit_if_owed()
+
+    def _exit_if_owed(self) -> None:
+        if self._owes_exit and not self._shields:
+            self._owes_exit = False
+            raise SystemExit(128 + signal.SIGTERM)
+
+
+class _Forwarder(logging.Handler):
+    def __init__(self, fd: int, parent: Parent) -> None:
+        super().__init__()
+        self._fd = fd
+        self._parent = parent
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self.format(record)  # sets `exc_text`
+            # Some formatters, such as structlog's, expect a dict as the message.
+            message = record.msg if isinstance(record.msg, dict) and not record.args else record.getMessage()
+            fields = vars(record) | {"msg": message, "args": None, "exc_info": None}
+            line = json.dumps(fields, default=str, skipkeys=True).encode() + b"\n"
+            with self._parent.shielded():
+                while line:
+                    line = line[os.write(self._fd, line) :]
+        except Exception:  # noqa: BLE001 -- as in every handler
+            self.handleError(record)

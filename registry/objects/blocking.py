@@ -1,0 +1,238 @@
+"""Runs a plain `def` function of a singleton in a child process. Both sides are here.
+
+The node sends a `Run`. The child asks for any number of checkpoints, and then says how the run has ended. A child whose run
+has succeeded waits for the next one.
+"""
+
+import asyncio
+import os
+import sys
+import traceback
+from collections.abc import Callable
+from datetime import datetime
+from inspect import isasyncgen, isawaitable, isgenerator
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+from quorate.consensus import NoQuorum, OutcomeUnknown
+from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
+from quorate.core.runtime.interpreter import Interpreter, Parent
+from quorate.core.runtime.program import Location, Origin, attribute, in_child
+from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
+from quorate.registry.records.keys import decode_name, encode_name
+
+from .children import ChildFailed, environment_of
+from .schedule import Interrupted, call_job
+from .singleton import Singleton
+
+CHECKPOINT, RETURNED, RAISED, TERMINATED = "checkpoint", "returned", "raised", "terminated"
+STATE_BYTES = 1 << 20
+
+
+class Run(NamedTuple):
+    """One call of the function. `at` is None unless it is a job."""
+
+    location: Location
+    name: bytes
+    fence: int
+    state: bytes | None
+    at: tuple[float, str] | None
+
+
+class ChildTraceback(Exception):
+    """The traceback from a child process, as the cause of `ChildFailed`."""
+
+
+def require_runnable(function: Any, runtime: Runtime) -> None:
+    """Raise `ConfigError` unless a node with this runtime can run a function in a child process."""
+    blocks = f"{function.__qualname__} is a plain `def` function, so it runs in a child process"
+    module = sys.modules.get(function.__module__)
+    if not runtime.has_children:
+        raise ConfigError(
+            f"{blocks}. That is not possible in a simulation, on Windows, or in a frozen program. Make it `async def`, or do "
+            "not export it here"
+        )
+    if in_child():
+        raise ConfigError(
+            f"{blocks}, and this is such a process: a module starts a node when it is imported. Use quorate.start(), or start "
+            'the node under `if __name__ == "__main__":`'
+        )
+    if (getattr(module, "__file__", None) or "<").startswith("<") or _function_of(
+        attribute(module, function.__qualname__)
+    ) is not function:
+        raise ConfigError(
+            f"{blocks}, which imports it by its name. Define it under that name at the top level of a file, or make it `async def`"
+        )
+
+
+def _function_of(found: object) -> Any:
+    return getattr(found, "_quorate_function", found)
+
+
+class Worker:
+    """The node's side, for one instance of a singleton."""
+
+    def __init__(self, server: Singleton[Any], function: Callable[..., object], origin: Origin) -> None:
+        self._server = server
+        self._node = server.node
+        self._function = function
+        self._origin = origin
+        self._child: Interpreter | None = None
+
+    async def run(self, at: datetime | None, *, keep: bool = False) -> None:
+        """Call the function. With `keep`, its process stays for the next call. Raises `ChildFailed` and `Interrupted`."""
+        server, host = self._server, self._server._quorate_host()
+        child = self._child
+        if child is None or not child.running:
+            child = self._child = await self._start()
+        time = None if at is None else (at.timestamp(), str(at.tzinfo))
+        location = Location.of(self._function, self._origin)
+        run = Run(location, encode_name(server.name), server.fence, host.last_save().data, time)
+        serving = host.children().task(self._serve(child, run))
+        try:
+            error = await asyncio.shield(serving)
+        except BaseException:
+            child.stop()
+            serving.add_done_callback(self._stopped)
+            raise
+        if error is not None or not keep:
+            child.stop()
+        if error is not None:
+            raise error
+
+    async def _start(self) -> Interpreter:
+        server, node, children = self._server, self._node, self._server._quorate_host().children()
+        require_runnable(self._function, node.runtime)
+        await children.ended()
+        return children.add(
+            Interpreter(
+                main,
+                f"{server.name!r} of {node.name}",
+                Subject(node.name, server.name, server.fence).fields(),
+                children.lasts_s,
+                grace_s=node.kernel.config.exit_deadline_s,
+                environment=environment_of(server.name, server.fence),
+            )
+        )
+
+    async def _serve(self, child: Interpreter, run: Run) -> Exception | None:
+        """Returns why the run has failed. It goes on during a stop, so that `finally` can make a checkpoint."""
+        who = f"the process of {self._function.__qualname__}"
+        message = await child.exchange(run)
+        while message is not None and message[0] == CHECKPOINT:
+            message = await child.exchange(await self._checkpoint(message[1]))
+        if message is None:
+            ending = await child.ended()
+            return (Interrupted if ending.cut_short else ChildFailed)(f"{who} {ending}")
+        if message[0] == RAISED:
+            error = ChildFailed(message[1])
+            error.__cause__ = ChildTraceback(f"in {who}:\n{message[2]}")
+            return error
+        return Interrupted(f"{who} has received SIGTERM") if message[0] == TERMINATED else None
+
+    async def _checkpoint(self, data: bytes) -> list[str]:
+        try:
+            await self._server.checkpoint(self._node.kernel.codec.decode(data, limited=False))
+        except QuorateError as error:
+            return [type(error).__name__, error.outcome, str(error)]
+        return []
+
+    def _stopped(self, serving: "asyncio.Task[Exception | None]") -> None:
+        server, ending = self._server, self._child and self._child.ending
+        log = log_about(self._node, server.name, server.fence)
+        error = None if serving.cancelled() or serving.exception() else serving.result()
+        if isinstance(error, ChildFailed):
+            log.error("%r has failed while it stopped", server.name, exc_info=error)
+        elif ending is not None and ending.overdue:
+            limit_s = self._node.kernel.config.exit_deadline_s
+            log.warning("%r did not end within %g s after SIGTERM, so it was killed", server.name, limit_s)
+
+
+class Own:
+    """What a plain `def` function gets as `own`: the `name` of its singleton, its `fence`, and its `state`.
+
+    `state` is the last checkpoint, of this owner or an earlier one; None if there is none.
+    """
+
+    def __init__(
+        self, name: object, fence: int, state: Any = None, save: Callable[[object], None] = lambda state: None
+    ) -> None:
+        self.name = name
+        self.fence = fence
+        self.state = state
+        self._save = save
+
+    def checkpoint(self, state: object) -> None:
+        """Block until `state` is durable. It may have up to 1 MiB, of the types that need no export.
+
+        Raises `ClaimLost`, `NoQuorum`, `EncodeError` and `TooLarge` (nothing was stored), and `OutcomeUnknown`.
+        """
+        self._save(state)
+        self.state = state
+
+
+def main() -> None:
+    """The child's side."""
+    parent = Parent()
+    run = Run(*parent.receive())
+    try:
+        function = _function_of(Location(*run.location).load())
+        parent.take_charge()
+        while True:
+            _call(function, run, parent)
+            if parent.terminated:  # it has caught the exception, so it may not have finished
+                raise SystemExit
+            parent.send([RETURNED])
+            run = Run(*parent.receive())
+    except BaseException as error:  # noqa: BLE001 -- whatever the user's function raises
+        # The node's SIGTERM follows, and must not interrupt the program's exit handlers.
+        terminated = parent.ignore_sigterm()
+        if terminated and isinstance(error, SystemExit):
+            parent.send([TERMINATED])
+        else:
+            summary = "".join(traceback.format_exception_only(error)).strip()
+            parent.send([RAISED, summary[:1000], traceback.format_exc().rstrip()[-100_000:]])
+
+
+def _call(function: Callable[..., object], run: Run, parent: Parent) -> None:
+    codec, name, process = Codec(), decode_name(run.name), os.getpid()
+
+    def save(state: object) -> None:
+        if process != os.getpid():
+            raise RuntimeError(
+                "a checkpoint can be made only while the function runs, and in its process; nothing was stored"
+            )
+        data = codec.encode(
+            state, "checkpoint", limited=False, failed="cannot be stored, so nothing was stored"
+        )
+        if len(data) > STATE_BYTES:
+            text = f"the checkpoint has {len(data)} bytes, and the limit is {STATE_BYTES}; nothing was stored"
+            raise TooLarge(text, size_bytes=len(data), limit_bytes=STATE_BYTES)
+        match parent.ask([CHECKPOINT, data]):
+            case ["ClaimLost", "no", _]:
+                raise ClaimLost(name, run.fence)
+            case ["TooLarge", _, text]:
+                raise TooLarge(text)
+            case [_, outcome, text]:
+                raise (NoQuorum if outcome == "no" else OutcomeUnknown)(text)
+            case _:
+                pass
+
+    own = Own(name, run.fence, None if run.state is None else codec.decode(run.state, limited=False), save)
+    try:
+        if run.at is None:
+            result = function(own)
+        else:
+            result = call_job(function, datetime.fromtimestamp(run.at[0], ZoneInfo(run.at[1])), own)
+        if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+            raise TypeError(
+                f"{function.__qualname__} has returned {result!r:.100}, which nothing runs. Make it `async def`, without `yield`"
+            )
+    except SystemExit as leaving:
+        if leaving.code:
+            raise
+    finally:
+        process = 0
+        if (database := sys.modules.get("django.db")) is not None:  # as Django does after a request
+            database.connections.close_all()

@@ -1,0 +1,90 @@
+"""The singleton classes that stand for functions: those with `@only_one`, `@cron` or `@every`."""
+
+import sys
+from collections.abc import Callable
+from datetime import datetime
+from inspect import iscoroutinefunction
+from typing import Any, ClassVar
+
+from quorate.core.runtime.program import MAIN, Origin
+from quorate.core.values.exports import name_of_main
+
+from .blocking import Worker
+from .schedule import Schedule, call_job
+from .singleton import Singleton
+
+KEEP_S = 60.0  # the process of a job stays if its runs are at most this far apart
+
+
+class _LastState:
+    """`own.state`: the last checkpoint, unless the function assigns its own."""
+
+    def __get__(self, server: "Function | None", kind: type | None = None) -> Any:
+        return None if server is None else server._quorate_last
+
+
+class Function(Singleton[Any]):
+    """An `async def` function gets the instance as `own`. For a plain `def`, it has a `Worker`."""
+
+    state: Any = _LastState()
+    _quorate_function: ClassVar[Any]
+    _quorate_origin: ClassVar[Origin]
+    _quorate_blocks: ClassVar[bool] = False
+    _quorate_last: object = None
+    _quorate_worker: Worker | None = None
+
+    def take_over(self, state: object) -> None:
+        self._quorate_last = state
+
+    async def checkpoint(self, state: object) -> None:
+        await super().checkpoint(state)
+        self._quorate_last = state
+
+    def _quorate_in_child(self) -> Worker:
+        if self._quorate_worker is None:
+            self._quorate_worker = Worker(self, self._quorate_function, self._quorate_origin)
+        return self._quorate_worker
+
+
+def loop_class(function: Callable[..., Any], name: object) -> type[Function]:
+    """The class that has a function as its `run`."""
+
+    async def run(self: Function) -> None:
+        await (self._quorate_in_child().run(None) if self._quorate_blocks else function(self))
+
+    return _class_of(function, name, Origin.here(), run=run)
+
+
+def job_class(
+    function: Callable[..., Any], schedule: Schedule, name: str | None, origin: Origin
+) -> type[Function]:
+    """The class that has a function as its only job. It has the singleton's name, so a job with `name=` can be renamed."""
+
+    async def job(self: Function, at: datetime) -> None:
+        if self._quorate_blocks:
+            time = at.timestamp()
+            await self._quorate_in_child().run(at, keep=schedule.after(time) <= time + KEEP_S)
+        else:
+            await call_job(function, at, self)
+
+    vars(job)["_quorate_schedule"] = schedule
+    module = (
+        name_of_main(sys.modules.get(function.__module__))
+        if function.__module__ in MAIN
+        else function.__module__
+    )
+    name = name or f"{module}.{function.__qualname__}"
+    return _class_of(function, name, origin, _job=job, _quorate_name=name)
+
+
+def _class_of(
+    function: Callable[..., Any], name: object, origin: Origin, **members: object
+) -> type[Function]:
+    members |= {key: getattr(function, key) for key in ("__module__", "__qualname__", "__doc__")}
+    members |= {
+        "_quorate_only_one": name,
+        "_quorate_function": staticmethod(function),
+        "_quorate_origin": origin,
+        "_quorate_blocks": not iscoroutinefunction(function),
+    }
+    return type(function.__name__, (Function,), members)
