@@ -16,6 +16,7 @@ from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .members import members_app
 from .node_options import NodeOptions
+from .once import once
 from .options import DEFAULTS, At, Credentials, Json, with_options
 from .overview import overview
 from .singletons import (
@@ -51,6 +52,7 @@ app.add_typer(jepsen_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
 for command in (
+    once,
     ui,
     top,
     backup,

@@ -6,6 +6,7 @@ It imports nothing, so that it is printed immediately. A new command needs a lin
 GROUPS = {
     "Run": {
         "node": "Run a node until SIGTERM or Ctrl-C.",
+        "once": "Run a command while no other copy runs it, or on a schedule.",
         "demo": "Run three nodes here, kill and partition them, and check.",
         "certs": "Make certificates for TLS.",
     },
