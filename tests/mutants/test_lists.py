@@ -20,7 +20,7 @@ def test_the_snippet_of_a_mutant_is_in_the_code_exactly_once(group: Group, mutan
 @pytest.mark.parametrize(("group", "mutant"), EACH)
 def test_the_test_that_catches_a_mutant_is_there(group: Group, mutant: Mutant) -> None:
     path, _, name = group.first_of(mutant).partition("[")[0].partition("::")
-    assert re.search(rf"^def {name}\(", (ROOT / path).read_text(), re.MULTILINE)
+    assert re.search(rf"^(async )?def {name}\(", (ROOT / path).read_text(), re.MULTILINE)
 
 
 def test_mutants_have_names_of_their_own() -> None:
