@@ -9,7 +9,7 @@ from typer.core import TyperGroup
 from quorate.core import ConfigError
 
 from . import connect, output
-from .backup import backup, recover, restore, store_app
+from .backup import backup, recover, restore
 from .certs import certs_app
 from .dashboard import top, ui
 from .failures import FAILED, CommandFailed
@@ -17,7 +17,7 @@ from .jepsen import jepsen_app
 from .members import members_app
 from .node_options import NodeOptions
 from .once import once
-from .options import DEFAULTS, At, Credentials, Json, with_options
+from .options import ACCESS, Access, At, Json, with_options
 from .overview import overview
 from .singletons import (
     accept_states,
@@ -31,6 +31,7 @@ from .singletons import (
     uncordon,
     unpin,
 )
+from .store import store_app
 
 
 class _Root(TyperGroup):
@@ -106,9 +107,9 @@ def node(options: NodeOptions) -> None:
 
 @app.command()
 @with_options
-def status(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Show a node, its store and its singletons."""
-    found = _expect(dict, connect.ask(at, "status", credentials=credentials), "status")
+    found = _expect(dict, connect.ask(at, "status", access=access), "status")
     if json:
         output.print_json(found)
     else:
@@ -122,11 +123,11 @@ def health(
         bool, typer.Option("--live", help="Only check that the node need not be restarted.")
     ] = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Check that a node is ready: it has a session, is up to date, and is not draining. Exit code 1 if not."""
-    found = _expect(dict, connect.ask(at, "health", credentials=credentials), "health")
+    found = _expect(dict, connect.ask(at, "health", access=access), "health")
     if json:
         output.print_json(found)
     if not found.get("live" if live else "ready"):
@@ -140,11 +141,11 @@ def health(
 def processes(
     limit: Annotated[int, typer.Option(help="How many to show.", min=1)] = 20,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """List processes of a node, the longest mailboxes first."""
-    found = _expect(dict, connect.ask(at, "processes", limit, credentials=credentials), "processes")
+    found = _expect(dict, connect.ask(at, "processes", limit, access=access), "processes")
     if json:
         output.print_json(found)
     else:
@@ -162,11 +163,11 @@ def process(
     ],
     state: Annotated[bool, typer.Option("--state", help="Include the attributes of a server.")] = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Show what a process is doing, what it waits for, and optionally the state of a server."""
-    found = connect.ask_for_process(at, which, state=state, credentials=credentials)
+    found = connect.ask_for_process(at, which, state=state, access=access)
     if json:
         output.print_json(found)
     else:
@@ -178,11 +179,11 @@ def process(
 def names(
     prefix: Annotated[str, typer.Argument(help="List only names that begin with this.")] = "",
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """List the names of processes and singletons in the cluster, with their owners."""
-    found = connect.ask_for_all(at, "names", prefix, credentials=credentials)
+    found = connect.ask_for_all(at, "names", prefix, access=access)
     if json:
         output.print_json(found)
         return
@@ -203,11 +204,11 @@ def names(
 def whereis(
     name: Annotated[str, typer.Argument(help="A registered name or a singleton.")],
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Show which process has a name. Exit code 1 if there is none."""
-    found = connect.ask(at, "whereis", name, credentials=credentials)
+    found = connect.ask(at, "whereis", name, access=access)
     if found is None:
         raise CommandFailed(f"no process has the name {name!r}")
     entry = _expect(dict, found, "whereis")
@@ -232,11 +233,11 @@ def drain(
     deadline_s: Annotated[
         float, typer.Option(help="How long to wait for the handoff, in seconds.")
     ] = connect.DRAIN_S,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Make a node hand everything over to the others. A node of `quorate node` then exits, as after SIGTERM."""
-    report = connect.ask(at, "drain", deadline_s, credentials=credentials, timeout_s=deadline_s + 10.0)
+    report = connect.ask(at, "drain", deadline_s, access=access, timeout_s=deadline_s + 10.0)
     if json:
         output.print_json(report)
         return

@@ -1,4 +1,4 @@
-"""`quorate backup`, `restore`, `recover` and `store`: the state of a store outside of its cluster."""
+"""`quorate backup`, `restore` and `recover`: the state of a store outside of its cluster."""
 
 import shlex
 import sys
@@ -6,19 +6,18 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from quorate.cluster_store import etcd_at, without_etcd
 from quorate.consensus.engines.etcd.address import without_password
+from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName
 from quorate.loop import run_command
 
 from . import connect, output
 from .failures import CommandFailed
-from .options import DEFAULTS, At, Credentials, Json
+from .options import ACCESS, Access, At, Json
 
 if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.raft.backup import Contents
@@ -37,17 +36,37 @@ StatesFile = Annotated[
     ),
 ]
 
-store_app = typer.Typer(
-    name="store", help="Copy a store, or repair one in etcd. Stop all nodes first.", no_args_is_help=True
-)
 
-
-def backup(at: At = None, credentials: Credentials = DEFAULTS) -> None:
+def backup(at: At = None, access: Access = ACCESS) -> None:
     """Write the whole store to stdout: quorate backup > FILE."""
     if sys.stdout.isatty():
         raise typer.BadParameter("a backup is not text: write it to a file, with > FILE")
-    for part in connect.backup_parts(at, credentials=credentials):
+    database = access.database()
+    if database is not None and (access.store is not None or connect.chosen_node(at, access) is None):
+        parts = [run_command(_backup_of(database))]
+    else:
+        parts = connect.backup_parts(at, access=access)
+    for part in parts:
         sys.stdout.buffer.write(part)
+
+
+async def _backup_of(database: LogDatabase) -> bytes:
+    """A backup in the format of the built-in store. Nothing is written to the database."""
+    from crc32c import crc32c
+
+    from quorate.consensus.engines.raft.backup import encode_backup  # slow to import
+    from quorate.consensus.engines.sql.copying import read_state
+    from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
+    from quorate.core.runtime.real import RealClock
+
+    try:
+        machine = await read_state(database, RealClock())
+    finally:
+        await database.close()
+    data, nobody = machine.snapshot(), Configuration(frozenset({"none"}))
+    return encode_backup(
+        Snapshot(SnapshotMeta(machine.applied_index, 1, nobody, crc32c(data), len(data)), data)
+    )
 
 
 def restore(
@@ -79,11 +98,11 @@ def restore(
         output.print_json(found)
     else:
         typer.echo(
-            f"{data_dir} has {found['keys']:,} keys and {found['parked']:,} parked states. {_how_to_start(name)}"
+            f"{data_dir} has {found['keys']:,} keys and {found['parked']:,} parked states. {how_to_start(name)}"
         )
 
 
-def _how_to_start(name: str) -> str:
+def how_to_start(name: str) -> str:
     return (
         f"Start {name} with it, and then the other nodes with new directories and --cluster {name}; all of them with --voters 3, "
         f"or as many as should vote. Later, start {name} with --cluster and the names of the others, too. {KEEP}"
@@ -120,64 +139,6 @@ def recover(
         f"\n{best['directory']} has the most, or as much as any other. To continue with it, and with the "
         f"parked states of all: quorate restore {shlex.join(row['directory'] for row in found)} --data-dir NEW --name {best['node']}"
     )
-
-
-@store_app.callback()
-def store() -> None:
-    """Copy a store, or repair one in etcd. Stop all nodes first."""
-
-
-@store_app.command()
-def copy(
-    source: Annotated[
-        str,
-        typer.Argument(
-            help="The data directory of the node that stopped last, a backup, or etcd://HOST:PORT,.../NAME.",
-            metavar="FROM",
-        ),
-    ],
-    target: Annotated[
-        str, typer.Argument(help="An empty directory, or etcd://HOST:PORT,.../NAME.", metavar="TO")
-    ],
-    name: Annotated[
-        str | None,
-        typer.Option(help="The node that gets the new directory, and founds the cluster.", metavar="NODE"),
-    ] = None,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Copy even if the latest states of singletons are not in the store."),
-    ] = False,
-    json: Json = False,
-) -> None:
-    """Copy all keys to a new store, whose fences are higher. Stop all nodes first, together, and do not kill them.
-
-    Such nodes have saved the states of their singletons. Names are registered again when their processes start.
-    """
-    found = run_command(_copy(source, Path(source).is_dir(), target, name, force))
-    if json:
-        output.print_json(found)
-    elif name is None:
-        typer.echo(
-            f"{found['store']} has {found['keys']:,} keys. Start the nodes with this --store, and with new data directories. {KEEP}"
-        )
-    else:
-        typer.echo(f"{target} has {found['keys']:,} keys. {_how_to_start(name)}")
-
-
-@store_app.command()
-def raise_fences(
-    address: Annotated[str, typer.Argument(help="The store: etcd://HOST:PORT,.../NAME.", metavar="STORE")],
-    json: Json = False,
-) -> None:
-    """Make all later fences higher than the earlier ones, after etcd was restored from a backup. Stop all nodes first."""
-    found = run_command(_raise_fences(address))
-    if json:
-        output.print_json(found)
-    else:
-        typer.echo(
-            f"All fences in {found['store']} are above {found['above']} from now on. It has {found['keys']:,} keys. "
-            "Start the nodes"
-        )
 
 
 async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
@@ -278,7 +239,7 @@ async def _restore(
                 f"singletons and partitions of entities continue from what they had saved: {where}",
                 err=True,
             )
-        return await _found_with_states(contents, source, states_file, data_dir, name)
+        return await found_with_states(contents, source, states_file, data_dir, name)
     if len({one.cluster_id for one in found.values()} - {b""}) > 1:
         raise CommandFailed(
             "nothing was restored: these directories belong to different clusters. See `quorate recover`"
@@ -287,7 +248,7 @@ async def _restore(
     _check_left(contents, left, force=force)
     if left:
         contents = with_keys(contents, left.listed_on(name, contents.machine.range(b"")))
-    return await _found_with_states(contents, source, states_file, data_dir, name, left)
+    return await found_with_states(contents, source, states_file, data_dir, name, left)
 
 
 def _left_in(directories: "Mapping[Path, Contents]") -> "LeftStates":
@@ -328,7 +289,7 @@ def _check_left(contents: "Contents", left: "LeftStates", *, force: bool) -> Non
     _warn_of_earlier_states(contents, without=left.nodes)
 
 
-async def _found_with_states(
+async def found_with_states(
     contents: "Contents",
     source: Path,
     states_file: Path | None,
@@ -375,40 +336,7 @@ async def _found_with_states(
     return await found_cluster(await contents_of(kept, revision), data_dir, name, left, write_replica)
 
 
-async def _copy(
-    source: str, is_directory: bool, target: str, name: str | None, force: bool
-) -> dict[str, object]:
-    from quorate.consensus.engines.raft.backup import contents_of, later_revision
-    from quorate.core.runtime.real import RealClock
-
-    clock = RealClock()
-    old, new = etcd_at(source), etcd_at(target)
-    if new is None and "://" in target:
-        raise ConfigError(
-            f"{without_password(target)} is neither a directory nor an address such as etcd://10.0.0.1:2379/name"
-        )
-    if new is None and name is None:
-        raise ConfigError("a new data directory needs --name, the node that gets it")
-    if new is not None and name is not None:
-        raise ConfigError("--name is for a new data directory")
-    if old is not None:
-        found = await _etcd().read_keys(old, clock)
-        contents = await contents_of(found, found.revision)
-    else:
-        contents = await read_contents(Path(source), is_directory)
-    _check_states(contents, force=force, of_backup=old is None and not is_directory)
-    if new is not None:
-        revision = later_revision(contents.machine.revision, int(clock.wall() * 1000))
-        count = await _etcd().write_keys(new, clock, contents.machine.range(b""), revision)
-        return {"store": without_password(target), "keys": count}
-    assert name is not None
-    NodeName.parse(name)
-    return await _found_with_states(
-        contents, Path(source if old is None else target), None, Path(target), name
-    )
-
-
-def _check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
+def check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
     """Raise `CommandFailed` if the store may lack the latest states of singletons. Warn if it may lack earlier ones."""
     if not force and contents.is_format_1:
         raise CommandFailed(
@@ -455,26 +383,3 @@ def _listed(left: Mapping[str, Sequence[object]]) -> str:
         else f"any on {node}"
         for node, names in sorted(left.items())
     )
-
-
-async def _raise_fences(address: str) -> dict[str, object]:
-    from quorate.consensus.engines.raft.backup import later_revision
-    from quorate.core.runtime.real import RealClock
-
-    clock, etcd = RealClock(), etcd_at(address)
-    if etcd is None:
-        raise ConfigError(
-            f"{without_password(address)} is not an address such as etcd://10.0.0.1:2379/name. Other stores raise their fences themselves"
-        )
-    count, above = await _etcd().raise_fences(
-        etcd, clock, lambda revision: later_revision(revision, int(clock.wall() * 1000))
-    )
-    return {"store": without_password(address), "keys": count, "above": above}
-
-
-def _etcd() -> ModuleType:
-    try:
-        from quorate.consensus.engines.etcd import copying
-    except ImportError as error:
-        raise without_etcd(error) from error
-    return copying

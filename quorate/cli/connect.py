@@ -1,20 +1,28 @@
-"""Sends requests of commands to a node."""
+"""Sends requests of commands to a node.
+
+If the store is in a database and no node is named, the command asks a node of its own (`observer.py`). None stands for that one.
+"""
 
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 from quorate.core import AdminClient, ConfigError, RemoteError, sleep
+from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
 from quorate.core.runtime.real import real_runtime
 from quorate.loop import run_command
+from quorate.operations.local_client import Client, LocalClient, require_port
 
 from .failures import CommandFailed
-from .options import DEFAULTS, Credentials
+from .options import ACCESS, Access
 
 NODE_VARIABLE = "QUORATE_NODE"
 DEFAULT_NODE = "127.0.0.1:9100"
 DEFAULT_NAME = f"node@{DEFAULT_NODE}"
 DRAIN_S = 30.0
 _HOPS = 4  # nodes to ask, in case the process moves meanwhile
+_OF_ONE_NODE = ("health", "processes", "drain", "cordon", "accept_states")  # the store cannot answer these
 
 
 def ask(
@@ -22,29 +30,29 @@ def ask(
     op: str,
     args: object = None,
     *,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     timeout_s: float = 10.0,
 ) -> object:
     """Run the operation `op` on a node, and return its result as plain values.
 
-    `node` defaults to the environment variable `QUORATE_NODE`, then to 127.0.0.1:9100. Raises `ConfigError`,
-    `LinkError`, `CallTimeout`, `RemoteError`.
+    For the default of `node`, see `chosen_node`. Raises `ConfigError`, `LinkError`, `CallTimeout`, `RemoteError`, `StoreError`.
     """
-    return run_command(_ask(chosen_node(node), op, args, credentials, timeout_s))
+    node = chosen_node(node or (os.environ.get(NODE_VARIABLE) if op in _OF_ONE_NODE else None), access)
+    if node is None and op in _OF_ONE_NODE:
+        raise ConfigError(
+            "this command concerns one node, so the store is not enough: add --node with one of those that `quorate members` lists"
+        )
+    return run_command(_ask(node, op, args, access, timeout_s))
 
 
-def ask_for_all(
-    node: str | None, op: str, prefix: str, *, credentials: Credentials = DEFAULTS
-) -> list[dict[str, Any]]:
+def ask_for_all(node: str | None, op: str, prefix: str, *, access: Access = ACCESS) -> list[dict[str, Any]]:
     """Return all "names" or "singletons" that begin with `prefix`. They are requested in pages. Raises the errors of `ask`."""
-    return run_command(_ask_for_all(chosen_node(node), op, prefix, credentials))
+    return run_command(_ask_for_all(chosen_node(node, access), op, prefix, access))
 
 
-def ask_for_process(
-    node: str | None, which: str, *, state: bool, credentials: Credentials = DEFAULTS
-) -> dict[str, Any]:
+def ask_for_process(node: str | None, which: str, *, state: bool, access: Access = ACCESS) -> dict[str, Any]:
     """Return what a process is doing, from the node where it runs. Raises the errors of `ask` and `CommandFailed`."""
-    return run_command(_ask_for_process(chosen_node(node), which, state, credentials))
+    return run_command(_ask_for_process(chosen_node(node, access), which, state, access))
 
 
 def ask_the_leader(
@@ -52,7 +60,7 @@ def ask_the_leader(
     op: str,
     args: object = None,
     *,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     timeout_s: float = 10.0,
     join_s: float = 0.0,
 ) -> object:
@@ -66,7 +74,7 @@ def ask_the_leader(
         until = clock.monotonic() + join_s
         while True:
             try:
-                return await _ask_the_leader(chosen_node(node), op, args, credentials, timeout_s)
+                return await _ask_the_leader(chosen_node(node, access), op, args, access, timeout_s)
             except RemoteError as error:
                 if error.type_name != "NotJoined" or clock.monotonic() >= until:
                     raise
@@ -76,10 +84,10 @@ def ask_the_leader(
 
 
 async def _ask_the_leader(
-    node: str, op: str, args: object, credentials: Credentials, timeout_s: float
+    node: str | None, op: str, args: object, access: Access, timeout_s: float
 ) -> object:
     for _ in range(_HOPS):
-        match await _ask(node, op, args, credentials, timeout_s):
+        match await _ask(node, op, args, access, timeout_s):
             case {"elsewhere": str(node)}:
                 pass
             case found:
@@ -87,15 +95,15 @@ async def _ask_the_leader(
     raise CommandFailed("the leader keeps changing: try again")
 
 
-def backup_parts(node: str | None, *, credentials: Credentials = DEFAULTS) -> list[bytes]:
+def backup_parts(node: str | None, *, access: Access = ACCESS) -> list[bytes]:
     """Return a backup of the store. Raises the errors of `ask`."""
-    return run_command(_backup_parts(chosen_node(node), credentials))
+    return run_command(_backup_parts(chosen_node(node, access), access))
 
 
-async def _backup_parts(node: str, credentials: Credentials) -> list[bytes]:
+async def _backup_parts(node: str | None, access: Access) -> list[bytes]:
     parts: list[bytes] = []
     number = offset = 0
-    async with _client(node, credentials) as client:
+    async with _client(node, access) as client:
         while True:
             match await client.request("backup", [number, offset], timeout_s=60.0):
                 case {"number": int(number), "size": int(size), "part": bytes(part)}:
@@ -107,9 +115,9 @@ async def _backup_parts(node: str, credentials: Credentials) -> list[bytes]:
                 return parts
 
 
-async def _ask_for_process(node: str, which: str, state: bool, credentials: Credentials) -> dict[str, Any]:
+async def _ask_for_process(node: str | None, which: str, state: bool, access: Access) -> dict[str, Any]:
     for _ in range(_HOPS):
-        match await _ask(node, "process", [which, state], credentials, 10.0):
+        match await _ask(node, "process", [which, state], access, 10.0):
             case {"elsewhere": str(node)}:
                 pass
             case dict(found):
@@ -119,10 +127,10 @@ async def _ask_for_process(node: str, which: str, state: bool, credentials: Cred
     raise CommandFailed(f"{which} keeps moving between nodes: try again")
 
 
-async def _ask_for_all(node: str, op: str, prefix: str, credentials: Credentials) -> list[dict[str, Any]]:
+async def _ask_for_all(node: str | None, op: str, prefix: str, access: Access) -> list[dict[str, Any]]:
     names: list[dict[str, Any]] = []
     after = b""
-    async with _client(node, credentials) as client:
+    async with _client(node, access) as client:
         while True:
             match await client.request(op, [prefix, after], timeout_s=10.0):
                 case {"after": bytes(after), **page} if isinstance(some := page.get(op), list):
@@ -133,19 +141,43 @@ async def _ask_for_all(node: str, op: str, prefix: str, credentials: Credentials
                 return names
 
 
-def _another_version(node: str) -> ConfigError:
+def _another_version(node: str | None) -> ConfigError:
     return ConfigError(f"{node} runs another version than this command: use the command of that version")
 
 
-def chosen_node(node: str | None) -> str:
-    """The node of `--node`, or else the default."""
-    return node or os.environ.get(NODE_VARIABLE) or DEFAULT_NODE
+def chosen_node(node: str | None, access: Access) -> str | None:
+    """The node to ask, or None for the database: the first of `--node`, `--store`, their variables, and 127.0.0.1:9100."""
+    if not node and access.store is None:
+        node = os.environ.get(NODE_VARIABLE)
+    return node or (DEFAULT_NODE if access.database() is None else None)
 
 
-def _client(node: str, credentials: Credentials) -> AdminClient:
-    return AdminClient(real_runtime(), node, credentials.cookie(), tls=credentials.tls())
+async def cookie_of(access: Access) -> Cookie:
+    """The cookie that is given, else the one in the database, else the user's. Raises `ConfigError`, `DatabaseProblem`."""
+    database = access.database()
+    if database is None or access.cookie_file is not None or COOKIE_VARIABLE in os.environ:
+        return access.cookie()
+    from quorate.consensus.engines.sql.copying import identity_of  # slow to import
+
+    try:
+        return (await identity_of(database, real_runtime().clock)).cookie
+    finally:
+        await database.close()
 
 
-async def _ask(node: str, op: str, args: object, credentials: Credentials, timeout_s: float) -> object:
-    async with _client(node, credentials) as client:
+@asynccontextmanager
+async def _client(node: str | None, access: Access) -> AsyncIterator[Client]:
+    if node is not None:
+        require_port(node)
+        async with AdminClient(real_runtime(), node, await cookie_of(access), tls=access.tls()) as client:
+            yield client
+        return
+    from .observer import observing  # slow to import
+
+    async with observing(access) as observer:
+        yield LocalClient(observer)
+
+
+async def _ask(node: str | None, op: str, args: object, access: Access, timeout_s: float) -> object:
+    async with _client(node, access) as client:
         return await client.request(op, args, timeout_s=timeout_s)

@@ -2,11 +2,12 @@
 
 import asyncio
 import getpass
+import logging
 import os
 import platform
 import sys
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from datetime import datetime
 from functools import partial
 from typing import Annotated
@@ -20,10 +21,11 @@ from quorate.dashboard.overview import Document, Overview
 from quorate.dashboard.peers import PATIENCE_S, Peers
 from quorate.dashboard.query import VIEWS, Query
 from quorate.loop import run
+from quorate.operations.local_client import client_for
 
 from . import connect, output
 from .failures import CommandFailed
-from .options import DEFAULTS, Credentials, Json, split
+from .options import ACCESS, Access, Json, split
 
 PORT = 9180
 ONCE_S = 5.0  # for which a view that is printed once waits for a node
@@ -60,7 +62,7 @@ def ui(
     demo: Annotated[
         bool, typer.Option("--demo", help="Start three nodes on this machine, and show those.")
     ] = False,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
 ) -> None:
     """Serve the operator's page on this machine, and print a link to it."""
     try:
@@ -69,15 +71,17 @@ def ui(
         from quorate.dashboard.web import Page
     except ImportError as error:
         raise ConfigError(f"the page needs more packages: pip install 'quorate[ui]' ({error})") from error
-    if demo and nodes:
-        raise ConfigError("--demo starts its own nodes, so it cannot be used with --node")
+    if demo and (nodes or access.store):
+        raise ConfigError("--demo starts its own nodes, so it cannot be used with --node or --store")
+    if actions:  # if no other node can be reached, this command's own one logs them
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     runtime = real_runtime()
 
-    async def show(overview: Overview, port: int) -> None:
+    async def show(opening: AbstractAsyncContextManager[Overview], port: int) -> None:
         def link(what: str, token: str) -> None:
             _say(f"{what}\n\n    http://{HOST}:{port}/#token={token}\n")
 
-        async with aclosing(overview):
+        async with opening as overview:
             _say((await _first(overview, Query()))["status"]["text"])
             tokens = Tokens(
                 runtime.entropy, _operator(), partial(link, "The link was used. For another browser:")
@@ -101,14 +105,14 @@ def ui(
             peers = Peers(runtime.clock, lambda address: AdminClient(runtime, address, cluster.cookie))
             busy = asyncio.create_task(keep_busy(cluster, _say))
             try:
-                await show(Overview(peers, names, _names(runtime, hide_names)), port)
+                await show(aclosing(Overview(peers, names, _names(runtime, hide_names))), port)
             finally:
                 busy.cancel()
                 await asyncio.gather(busy, return_exceptions=True)
 
     async def main() -> None:
         free = await _free_port(runtime, HOST, port)
-        await (show_demo(free) if demo else show(_overview(runtime, nodes, credentials, hide_names), free))
+        await (show_demo(free) if demo else show(_overview(runtime, nodes, access, hide_names), free))
 
     run(main())
 
@@ -134,7 +138,7 @@ def top(
         bool, typer.Option("--once", help="Print the view and exit, as without a terminal.")
     ] = False,
     hide_names: HideNames = False,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Show the views of the operator's page in this terminal."""
@@ -149,13 +153,11 @@ def top(
     runtime, console = real_runtime(), output.console()
 
     async def main() -> None:
-        async with aclosing(
-            _overview(runtime, nodes, credentials, hide_names, ONCE_S if once else PATIENCE_S)
-        ) as overview:
+        async with _overview(runtime, nodes, access, hide_names, ONCE_S if once else PATIENCE_S) as overview:
             document = await _first(overview, query)
             if of and of not in (*document["nodes"], *document["nodes"].values()):
                 raise CommandFailed(
-                    f"there is no node {of!r}; the cluster has {output.some_names(list(document['nodes']))}"
+                    f"there is no node {of!r}; the cluster has {output.some_names(list(document['nodes'])) or 'none'}"
                 )
             if not once:
                 return await screen.run(overview, query, console)
@@ -170,20 +172,32 @@ def top(
     run(main())
 
 
-def _overview(
+@asynccontextmanager
+async def _overview(
     runtime: Runtime,
     nodes: Sequence[str] | None,
-    credentials: Credentials,
+    access: Access,
     hide_names: bool,
     patience_s: float = PATIENCE_S,
-) -> Overview:
-    create = partial(AdminClient, runtime, cookie=credentials.cookie(), tls=credentials.tls())
-    addresses = split(list(nodes or [connect.chosen_node(None)]))
+) -> AsyncIterator[Overview]:
+    dial = partial(AdminClient, runtime, cookie=await connect.cookie_of(access), tls=access.tls())
+    names, chosen = _names(runtime, hide_names), connect.chosen_node(None, access)
+    if not nodes and chosen is None:
+        from .observer import observing  # slow to import
+
+        async with observing(access) as own:
+            peers = Peers(runtime.clock, partial(client_for, own=own, dial=dial), patience_s)
+            async with aclosing(Overview(peers, [own.name], names, observer=own.name)) as overview:
+                yield overview
+        return
+    addresses = split(list(nodes or [chosen or ""]))
     if not addresses:
         raise ConfigError("--node is empty: give the address of a node, such as 127.0.0.1:9101")
+    create = partial(client_for, own=None, dial=dial)
     for address in addresses:
         create(address)  # raises `ConfigError` for an invalid one
-    return Overview(Peers(runtime.clock, create, patience_s), addresses, _names(runtime, hide_names))
+    async with aclosing(Overview(Peers(runtime.clock, create, patience_s), addresses, names)) as overview:
+        yield overview
 
 
 def _names(runtime: Runtime, hidden: bool) -> Names:

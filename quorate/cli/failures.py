@@ -3,14 +3,16 @@
 0    success
 1    the command failed: unknown name, port in use, failed check of the demo
 2    the command line, a file or a setting is wrong, including the cookie and certificates
-3    no response from the node, or no majority of the nodes: the operation may or may not have happened
+3    no response from the node or the database, or no majority of the nodes: the operation may or may not have happened
 130  interrupted by Ctrl-C
 """
 
+import re
 import sys
 
 import quorate
 from quorate.consensus import NoQuorum, OutcomeUnknown, Overloaded, StoreStopped
+from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import (
     CallTimeout,
     ConfigError,
@@ -31,6 +33,8 @@ INTERRUPTED = 130
 
 _UNREACHABLE = (LinkError, CallTimeout, NodeDown, NoQuorum, OutcomeUnknown, Overloaded, StoreStopped)
 _UNREACHABLE_THERE = frozenset(kind.__name__ for kind in _UNREACHABLE)
+# In a URL, which has lost a slash if it was taken for a path; and as a parameter.
+_PASSWORD = re.compile(r"(\w://?[^\s:/]*):(?!PASSWORD@)\S*(?=@)|(password=)(?:'[^']*'|[^\s&]+)")
 
 
 class CommandFailed(QuorateError):
@@ -43,6 +47,8 @@ def exit_code(error: BaseException) -> int:
         return INTERRUPTED
     if isinstance(error, ConfigError | CookieMismatch | TLSMismatch):
         return USAGE
+    if isinstance(error, DatabaseProblem):
+        return USAGE if error.lasting else UNREACHABLE
     if isinstance(error, _UNREACHABLE):
         return UNREACHABLE
     if isinstance(error, RemoteError):
@@ -52,7 +58,7 @@ def exit_code(error: BaseException) -> int:
 
 
 def one_line(error: BaseException) -> str:
-    """Return the message of an error in one line."""
+    """Return the message of an error in one line, without the password of an address that it quotes."""
     if isinstance(error, KeyboardInterrupt):
         return "interrupted"
     if isinstance(error, RemoteError):
@@ -63,7 +69,7 @@ def one_line(error: BaseException) -> str:
         text = str(error) or type(error).__name__
     else:
         text = f"{type(error).__name__}: {error}"
-    return " ".join(text.split())
+    return _PASSWORD.sub(lambda found: found[1] or f"{found[2]}...", " ".join(text.split()))
 
 
 def is_expected(error: BaseException) -> bool:

@@ -1,14 +1,16 @@
 """`quorate members`: which nodes use the store, which of them vote, and changes of that."""
 
+from itertools import filterfalse
 from typing import Annotated, Any
 
 import typer
 
 from quorate.consensus import NoQuorum
 from quorate.core import ConfigError, NodeName
+from quorate.core.values.address import has_no_port
 
 from . import connect, output
-from .options import DEFAULTS, At, Credentials, Json, with_options
+from .options import ACCESS, Access, At, Json, with_options
 
 members_app = typer.Typer(
     name="members",
@@ -31,13 +33,11 @@ Node = Annotated[str, typer.Argument(help="A node, app@host:port.", metavar="NOD
 
 @members_app.callback()
 @with_options
-def members(
-    context: typer.Context, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False
-) -> None:
+def members(context: typer.Context, at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """List the nodes of a cluster, and change which of them vote."""
     if context.invoked_subcommand is not None:
         return
-    match connect.ask_the_leader(at, "members", credentials=credentials):
+    match connect.ask_the_leader(at, "members", access=access):
         case list(found):
             _print(found, json)
         case {"members": list(found), "problem": str(problem)}:  # what the node itself sees, without a leader
@@ -76,11 +76,11 @@ def add(
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Give a node a vote as soon as it has joined. Waits for up to a minute."""
-    _change("promote", [node], dry_run, force, at, credentials, json, join_s=0.0 if dry_run else JOIN_S)
+    _change("promote", [node], dry_run, force, at, access, json, join_s=0.0 if dry_run else JOIN_S)
 
 
 @members_app.command()
@@ -90,11 +90,11 @@ def promote(
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Give a learner a vote."""
-    _change("promote", [node], dry_run, force, at, credentials, json)
+    _change("promote", [node], dry_run, force, at, access, json)
 
 
 @members_app.command()
@@ -104,11 +104,11 @@ def demote(
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Take the vote of a node. It goes on running, as a learner."""
-    _change("demote", [node], dry_run, force, at, credentials, json)
+    _change("demote", [node], dry_run, force, at, access, json)
 
 
 @members_app.command()
@@ -118,11 +118,11 @@ def remove(
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Forget a node that will not come back."""
-    _change("remove", [node], dry_run, force, at, credentials, json)
+    _change("remove", [node], dry_run, force, at, access, json)
 
 
 @members_app.command()
@@ -133,11 +133,11 @@ def replace(
     dry_run: Dry = False,
     force: Force = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Give the vote of one node to another."""
-    _change("replace", [old, new], dry_run, force, at, credentials, json)
+    _change("replace", [old, new], dry_run, force, at, access, json)
 
 
 def _change(
@@ -146,17 +146,17 @@ def _change(
     dry_run: bool,
     force: bool,
     at: str | None,
-    credentials: Credentials,
+    access: Access,
     json: bool,
     join_s: float = 0.0,
 ) -> None:
-    for name in names:
+    for name in filterfalse(has_no_port, names):
         NodeName.parse(name)
     done = connect.ask_the_leader(
         at,
         "change_voters",
         [action, names, dry_run, force],
-        credentials=credentials,
+        access=access,
         timeout_s=CHANGE_TIMEOUT_S,
         join_s=join_s,
     )

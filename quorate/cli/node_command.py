@@ -14,6 +14,8 @@ from typing import Any, cast
 
 from quorate.cluster_store import Role
 from quorate.consensus import StoreError
+from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Address, Application, ConfigError, LinkError, NodeLost, NodeUp
 from quorate.core.links.link import UNNEEDED
 from quorate.core.runtime.real import RealClock
@@ -24,6 +26,7 @@ from quorate.node import Node
 from quorate.registry import DrainReport
 from quorate.topology import Topology
 
+from .connect import DEFAULT_NAME
 from .failures import DONE, INTERRUPTED, CommandFailed
 from .imports import load_all, load_before_the_loop
 from .node_options import NodeOptions
@@ -101,13 +104,20 @@ async def serve(options: NodeOptions) -> int:
 
 def _node(options: NodeOptions) -> Node:
     tags = tags_of(options.tag)
-    cookie = options.credentials.cookie()
+    name, cookie, discovery = options.name, None, None
+    if database_at(options.store) is None:
+        name, cookie = DEFAULT_NAME if name is None else name, options.credentials.cookie()
+        discovery = parse(options.discover, name=name, cookie=cookie) if options.discover else None
+    elif options.discover:
+        raise ConfigError("nodes find each other in their database, so leave --discover out")
+    elif options.credentials.cookie_file is not None:
+        cookie = options.credentials.cookie()
     return Node(
-        options.name,
+        name,
         cookie=cookie,
         tls=options.credentials.tls(),
         seeds=split(options.seed),
-        discovery=parse(options.discover, name=options.name, cookie=cookie) if options.discover else None,
+        discovery=discovery,
         voters=_voters(options.voters),
         cluster=split(options.cluster),
         data_dir=options.data_dir,
@@ -189,7 +199,7 @@ class _Serving:
         self._node = node
         self._options = options
         self._orders = orders
-        self._events = Events(options.name, RealClock(), as_json=options.json)
+        self._events = Events(options.name or node.name, RealClock(), as_json=options.json)
         self._drain_s = options.drain_s
         self._drained: asyncio.Future[DrainReport] = asyncio.get_running_loop().create_future()
         node.admin.add("drain", self._asked_to_drain, replace=True)
@@ -201,6 +211,8 @@ class _Serving:
         except LinkError as error:
             raise CommandFailed(str(error)) from error
         if opened:  # otherwise it has cleaned up itself
+            if isinstance(self._node.store, SqlStore):  # its name is complete only now
+                self._events = Events(self._node.name, RealClock(), as_json=self._options.json)
             try:
                 failure = await self._work()
             finally:
@@ -221,6 +233,8 @@ class _Serving:
         store = node.store.status()
         if store.engine == "memory":
             about = "its store is in memory"
+        elif isinstance(node.store, SqlStore):
+            about = f"its store is {node.store.database.where}"
         elif store.voters:
             about = f"voters: {', '.join(store.voters)}"
         else:

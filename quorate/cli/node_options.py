@@ -15,9 +15,12 @@ class NodeOptions:
     """Each field is one option, with the value as it was typed."""
 
     name: Annotated[
-        str,
-        typer.Option(help="The node's name and the address where it listens: app@host:port.", metavar="NAME"),
-    ] = connect.DEFAULT_NAME
+        str | None,
+        typer.Option(
+            help=f"The node's name and the address where it listens: app@host:port. Default: {connect.DEFAULT_NAME}; with a database, a new one.",
+            metavar="NAME",
+        ),
+    ] = None
     seed: Annotated[
         list[str] | None,
         typer.Option(help="A node to link with that need not share the store; repeatable.", metavar="NODE"),
@@ -58,7 +61,7 @@ class NodeOptions:
     store: Annotated[
         str,
         typer.Option(
-            help="Where the cluster keeps its names: raft (built in), memory, pysyncobj, or etcd://HOST:PORT,.../NAME.",
+            help="Where the cluster keeps its names: raft (built in), postgresql://..., sqlite://PATH, memory, pysyncobj, or etcd://HOST:PORT,.../NAME.",
             envvar="QUORATE_STORE",
         ),
     ] = "raft"
@@ -116,7 +119,7 @@ class NodeOptions:
     topology: Annotated[
         str,
         typer.Option(
-            help="Who links with whom: on-demand, full-mesh, hidden, roles:web+jobs,jobs+jobs, or module:name of your own.",
+            help="Who links with whom: on-demand, full-mesh, hidden, none (no port; needs a database), roles:web+jobs,jobs+jobs, or module:name of your own.",
             metavar="POLICY",
         ),
     ] = "on-demand"

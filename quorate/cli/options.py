@@ -10,8 +10,12 @@ from typing import Annotated, Any
 
 import typer
 
-from quorate.core import TLS, RealEntropy, resolve_cookie
+from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.port import LogDatabase
+from quorate.core import TLS, ConfigError, RealEntropy, resolve_cookie
 from quorate.core.authentication.tls import resolve_tls
+
+STORE_VARIABLE = "QUORATE_STORE"
 
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")]
 At = Annotated[
@@ -50,6 +54,31 @@ class Credentials:
 
 
 DEFAULTS = Credentials()
+
+
+@dataclass(frozen=True, slots=True)
+class Access(Credentials):
+    """The options with which a command reaches a cluster: through a node, or through the database that is its store."""
+
+    store: Annotated[
+        str | None,
+        typer.Option(
+            help="The cluster's database: postgresql://... or sqlite://PATH. No node or cookie is needed then. [env: QUORATE_STORE]",
+            metavar="URL",
+        ),
+    ] = None
+
+    def database(self) -> LogDatabase | None:
+        """The database, not yet opened. Other stores in the variable are meant for `quorate node`. Raises `ConfigError`."""
+        database = database_at(os.environ.get(STORE_VARIABLE, "") if self.store is None else self.store)
+        if database is None and self.store is not None:
+            raise ConfigError(
+                "--store must be postgresql://... or sqlite://PATH. With any other store, ask a node: use --node"
+            )
+        return database
+
+
+ACCESS = Access()
 
 
 def with_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -14,6 +14,7 @@ from rich.text import Text
 
 from quorate.core import Clock
 from quorate.core.runtime.real import write_file
+from quorate.operations.engines import IN_DATABASE
 
 from .failures import CommandFailed
 
@@ -144,7 +145,28 @@ def print_processes(found: Mapping[str, Any]) -> None:
 
 
 def print_status(status: Mapping[str, Any]) -> None:
-    """Print the result of `quorate status`."""
+    """Print the result of `quorate status`, which describes a node or, from a database, the cluster."""
+    of_cluster = "members" in status
+    print_facts(_facts_of_cluster(status) if of_cluster else _facts_of_node(status))
+    singletons = status.get("singletons") or []
+    if singletons:
+        console().print()
+        print_singletons(singletons, up_to_date=of_cluster or (status.get("session_valid_for_s") or 0) > 0)
+    more = int(status.get("more_singletons") or 0)
+    if more:
+        console().print(f"and {more:,} more singletons: `quorate singletons` lists all")
+
+
+def _facts_of_cluster(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    store = status["store"]
+    return [
+        ("store", store["where"]),
+        ("keys", f"{store['keys']} at revision {store['revision']}"),
+        ("nodes", status["members"] or "none is running"),
+    ]
+
+
+def _facts_of_node(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
     store: Mapping[str, Any] = status.get("store") or {}
     session_s = float(status.get("session_valid_for_s") or 0.0)
     linked = status.get("nodes") or []
@@ -167,7 +189,9 @@ def print_status(status: Mapping[str, Any]) -> None:
         facts.append(("clock skew", f"at most {abs(skews[peer]):.3f} s, to {peer}"))
     if status.get("waits_for"):
         facts.append(("waits for", status["waits_for"]))
-    if store:
+    if store.get("engine") in IN_DATABASE:
+        facts += [("store", store["engine"]), ("keys", f"{store['keys']} at revision {store['revision']}")]
+    elif store:
         leader, role = store.get("leader"), str(store.get("role"))
         facts += [
             ("store", f"{store.get('engine')}, {_ROLES.get(role, role)}, term {store.get('term')}"),
@@ -180,14 +204,7 @@ def print_status(status: Mapping[str, Any]) -> None:
             ("log", f"applied {store.get('applied_index')} of {store.get('commit_index')} committed"),
             ("keys", f"{store.get('keys')} at revision {store.get('revision')}"),
         ]
-    print_facts(facts)
-    singletons = status.get("singletons") or []
-    if singletons:
-        console().print()
-        print_singletons(singletons, up_to_date=session_s > 0)
-    more = int(status.get("more_singletons") or 0)
-    if more:
-        console().print(f"and {more:,} more singletons: `quorate singletons` lists all")
+    return facts
 
 
 def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: bool) -> None:

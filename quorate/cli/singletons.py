@@ -6,7 +6,7 @@ import typer
 
 from . import connect, output
 from .failures import CommandFailed
-from .options import DEFAULTS, At, Credentials, Json, split, tags_of
+from .options import ACCESS, Access, At, Json, split, tags_of
 
 ANSWER_S = 90.0  # a removed singleton may take 70 s to stop
 ACCEPT_S = 600.0  # each singleton and partition takes two writes
@@ -17,11 +17,11 @@ Singleton = Annotated[str, typer.Argument(help="A singleton.")]
 def singletons(
     prefix: Annotated[str, typer.Argument(help="List only singletons that begin with this.")] = "",
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """List the singletons of the cluster: where each runs, or why it does not."""
-    found = connect.ask_for_all(at, "singletons", prefix, credentials=credentials)
+    found = connect.ask_for_all(at, "singletons", prefix, access=access)
     if json:
         output.print_json(found)
     else:
@@ -44,14 +44,14 @@ def ensure(
         str | None, typer.Option(help="Keep it away from other singletons of this group.", metavar="GROUP")
     ] = None,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Have a singleton run from now on. If it exists, the options replace its conditions."""
     if not name:
         raise typer.BadParameter("the name is empty", param_hint="NAME")
     args = [name, kind, split(role), split(zone), tags_of(tag), apart]
-    why = connect.ask(at, "ensure", args, credentials=credentials, timeout_s=ANSWER_S)
+    why = connect.ask(at, "ensure", args, access=access, timeout_s=ANSWER_S)
     then = f", but no node can take it now: {why}" if why else "; `quorate singletons` shows where it runs"
     _say(json, {"name": name, "no_node": why}, f"{name} exists{then}")
 
@@ -65,13 +65,13 @@ def move(
         bool, typer.Option("--unpin", help="Let the cluster choose the node again, instead of NODE.")
     ] = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Move a singleton with its state to a node and keep it there, or let the cluster choose again."""
     if unpin == (to is not None):
         raise typer.BadParameter("give a NODE, or --unpin", param_hint="NODE")
-    connect.ask(at, "move", [name, to], credentials=credentials, timeout_s=30.0)
+    connect.ask(at, "move", [name, to], access=access, timeout_s=30.0)
     if json:
         output.print_json({"name": name, "node": to})
     else:
@@ -82,20 +82,20 @@ def move(
         )
 
 
-def unpin(name: Singleton, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def unpin(name: Singleton, at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Let the cluster choose the node of a singleton again, after `quorate move`."""
-    move(name, None, unpin=True, at=at, credentials=credentials, json=json)
+    move(name, None, unpin=True, at=at, access=access, json=json)
 
 
-def pause(name: Singleton, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def pause(name: Singleton, at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Stop a singleton until `quorate resume`. Its state is kept, and messages to it wait."""
-    _change("pause", name, at, credentials)
+    _change("pause", name, at, access)
     _say(json, {"name": name, "paused": True}, f"{name} is paused, and stops after the message in progress")
 
 
-def resume(name: Singleton, at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def resume(name: Singleton, at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Let a paused singleton run again, or try to start a failed one now."""
-    _change("resume", name, at, credentials)
+    _change("resume", name, at, access)
     _say(json, {"name": name, "paused": False}, f"{name} may run again")
 
 
@@ -103,39 +103,39 @@ def remove(
     name: Singleton,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Stop a singleton for good, and delete its state."""
     if not yes and not _confirms(f"Delete the state of {name}?"):
         raise CommandFailed("nothing was removed")
-    _change("remove", name, at, credentials)
+    _change("remove", name, at, access)
     _say(json, {"name": name, "removed": True}, f"{name} was removed, and has stopped")
 
 
 def accept_states(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     at: At = None,
-    credentials: Credentials = DEFAULTS,
+    access: Access = ACCESS,
     json: Json = False,
 ) -> None:
     """Take a node's state store over for its cluster, and go on with whatever states it has."""
     question = "Lock any other cluster out of the state store, and treat states that it lacks as empty?"
     if not yes and not _confirms(question):
         raise CommandFailed("nothing was changed")
-    node = connect.ask(at, "accept_states", credentials=credentials, timeout_s=ACCEPT_S)
+    node = connect.ask(at, "accept_states", access=access, timeout_s=ACCEPT_S)
     _say(json, {"node": node, "accepted": True}, f"the cluster now uses the state store of {node} as it is")
 
 
-def cordon(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def cordon(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Place no more singletons on a node, until `quorate uncordon` or its restart. It keeps those that it has."""
-    node = connect.ask(at, "cordon", True, credentials=credentials)
+    node = connect.ask(at, "cordon", True, access=access)
     _say(json, {"node": node, "cordoned": True}, f"{node} keeps its singletons, and gets no others")
 
 
-def uncordon(at: At = None, credentials: Credentials = DEFAULTS, json: Json = False) -> None:
+def uncordon(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Let a cordoned node get singletons again."""
-    node = connect.ask(at, "cordon", False, credentials=credentials)
+    node = connect.ask(at, "cordon", False, access=access)
     _say(json, {"node": node, "cordoned": False}, f"{node} is not cordoned")
 
 
@@ -146,8 +146,8 @@ def _confirms(question: str) -> bool:
         return False
 
 
-def _change(action: str, name: str, at: At, credentials: Credentials) -> None:
-    connect.ask(at, "change_singleton", [action, name], credentials=credentials, timeout_s=ANSWER_S)
+def _change(action: str, name: str, at: At, access: Access) -> None:
+    connect.ask(at, "change_singleton", [action, name], access=access, timeout_s=ANSWER_S)
 
 
 def _say(json: bool, found: dict[str, object], text: str) -> None:

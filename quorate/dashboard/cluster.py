@@ -8,6 +8,7 @@ from functools import cached_property, lru_cache
 from typing import Any
 
 from quorate.cluster_store import REPLICATED
+from quorate.operations.engines import IN_DATABASE
 
 from .peers import TOO_OLD
 
@@ -34,6 +35,11 @@ class Cluster:
     pulses: Mapping[str, Pulse]
     problems: Mapping[str, str]
     now: float
+
+    @property
+    def in_database(self) -> bool:
+        """Nodes of such a store need not be reachable, so a session is the only sign of their life."""
+        return self.source["engine"] in IN_DATABASE
 
     @cached_property
     def voters(self) -> list[str]:
@@ -69,9 +75,14 @@ class Cluster:
         member, pulse = self.facts["members"].get(node), self.pulses.get(node)
         if member is None and (pulse is None or not pulse["session"]):
             return "lost"
-        if self.problems.get(node, TOO_OLD) != TOO_OLD or (pulse is not None and not pulse["session"]):
+        silent = not self.in_database and self.problems.get(node, TOO_OLD) != TOO_OLD
+        if silent or (pulse is not None and not pulse["session"]):
             return "suspect"
         return next((state for state in ("draining", "cordoned") if member and member[state]), "member")
+
+    def unreached(self, node: str) -> str | None:
+        """Why only the database tells of a node that is alive."""
+        return self.problems.get(node) if self.in_database and self.works(node) else None
 
     def works(self, node: str) -> bool:
         return self.state(node) not in ("lost", "suspect")
@@ -93,6 +104,11 @@ class Cluster:
         """The level, and the sentence: "2 of 3 voters; 41 singletons, all owned; b lost 02:58:10, 12 moved"."""
         if not self.source["session"]:
             why = self.source["why"] or "it has no session"
+            if self.in_database:
+                return {
+                    "level": CRITICAL,
+                    "text": f"The store cannot be used, so this may be out of date: {why}",
+                }
             return {
                 "level": CRITICAL,
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
@@ -109,7 +125,9 @@ class Cluster:
     def _majority(self) -> tuple[str, bool]:
         others = len(self.facts["members"].keys() - self.voters)
         if not self.voters:
-            return f"{counted(others, 'node')} on {self.source['engine']}", True
+            return f"{counted(others, 'node')} on {self.source['engine']}", bool(
+                others
+            ) or not self.in_database
         working = sum(map(self.works, self.voters))
         text = (
             f"{working} of {counted(len(self.voters), 'voter')}"
@@ -167,6 +185,8 @@ class Cluster:
         for state in ("draining", "cordoned"):
             if state in by_state:
                 yield f"{self.listed(by_state[state])} {state}", True
+        if unreached := sum(map(bool, map(self.unreached, self.nodes))):
+            yield f"{counted(unreached, 'node')} known only from the store", True
 
     def _unheard(self) -> dict[str, list[str]]:
         """Cuts between nodes that both work."""

@@ -34,6 +34,11 @@ def _conditions(cluster: Cluster, node: str) -> Iterator[Check]:
 
 def _majority(cluster: Cluster, node: str) -> Iterator[Check]:
     name, voters, members = cluster.short(node), cluster.voters, cluster.facts["members"]
+    if cluster.in_database:
+        yield OK, f"The store is in a database, so it does not depend on {name}."
+        if cluster.unreached(node):
+            yield OK, f"{name} cannot be asked from here. To drain it, send SIGTERM to its process."
+        return
     if node not in voters:
         yield OK, f"{name} has no vote, so the majority does not depend on it."
         return

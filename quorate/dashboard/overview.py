@@ -21,6 +21,7 @@ ASKED_LIMIT = 25  # nodes that every view asks, the voters first
 OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view of the nodes
 RUNNING_S = 0.9  # between questions about mailboxes and checkpoints
 ACTION_S = 45.0
+THE_STORE = "store"  # the `source` of a document that no node of the cluster has described
 _VITALS = (
     "loop_delay_s",
     "fsync_p99_s",
@@ -35,9 +36,20 @@ Document = dict[str, Any]
 
 
 class Overview:
-    """The views of the cluster that the nodes at `addresses` belong to."""
+    """The views of the cluster that the nodes at `addresses` belong to.
 
-    def __init__(self, peers: Peers, addresses: Sequence[str], names: Names | None = None) -> None:
+    An `observer` is one of them that only the command runs. It is not shown, and describes the cluster if no other node can.
+    """
+
+    def __init__(
+        self,
+        peers: Peers,
+        addresses: Sequence[str],
+        names: Names | None = None,
+        *,
+        observer: str | None = None,
+    ) -> None:
+        self._observer = observer
         self.clock = peers.clock
         self._peers = peers
         self._names = names or Names()
@@ -66,7 +78,7 @@ class Overview:
             }
         return head | {
             "status": cluster.status(query.utc_offset_s),
-            "source": cluster.source["node"],
+            "source": THE_STORE if cluster.source["node"] == self._observer else cluster.source["node"],
             "nodes": cluster.short_names,
             "data": await getattr(self, f"_view_{query.view}")(cluster, query),
         }
@@ -90,6 +102,8 @@ class Overview:
             name = self._names.shown(row["name"])
         elif node not in cluster.nodes:
             raise ConfigError(f"there is no node {node!r:.200}, so nothing was done")
+        elif why_not := cluster.unreached(node):
+            raise ConfigError(f"only the node itself can do that, so nothing was done: {why_not}")
         elif action == "kill":
             target, name = id, id.rpartition(".")[2].rstrip(">")
         else:
@@ -152,7 +166,12 @@ class Overview:
         self.error = errors[0] if errors and not pulses else None
         if not pulses:
             return None
-        source = best_informed(pulses.values())
+        own = pulses.pop(self._observer, None) if self._observer else None
+        if own is not None and self._facts is None:  # the nodes know the history, so find them first
+            first = await self._peer(own["node"]).ask("cluster", version=own["version"])
+            await ask_all(sorted(first.value["members"] if first.value else ())[:ASKED_LIMIT])
+        informed = any(pulse["session"] for pulse in pulses.values())
+        source = best_informed(pulses.values()) if informed or own is None else own
         facts = await self._peer(source["node"]).ask("cluster", version=source["version"])
         self._facts = facts.value or self._facts
         if self._facts is None:
@@ -214,11 +233,12 @@ class Overview:
     async def _add_running(self, cluster: Cluster, owner: str, rows: list[tuple[bytes, Document]]) -> None:
         """Add what only the owner knows. If it does not answer, the phase is not known."""
         answer = None
-        if cluster.works(owner):
+        if cluster.works(owner) and not cluster.unreached(owner):
             answer = await self._peer(owner).ask("running", [name for name, _ in rows], fresh_s=RUNNING_S)
         if answer is None or answer.value is None or answer.error is not None:
-            for _, row in rows:
-                row["phase"] = "unknown"
+            if not (cluster.in_database and cluster.works(owner)):  # otherwise the phase in the store stands
+                for _, row in rows:
+                    row["phase"] = "unknown"
             return
         for (_, row), running in zip(rows, answer.value["rows"], strict=True):
             if running is not None:
@@ -240,6 +260,8 @@ class Overview:
 
     async def _view_processes(self, cluster: Cluster, query: Query) -> Document:
         node = _chosen(cluster, query) or query.node or cluster.source["node"]
+        if node == self._observer:
+            node = next(iter(cluster.nodes), "the cluster")
         found: Document = {
             "node": node,
             "problem": cluster.problems.get(node),
@@ -312,8 +334,8 @@ class Overview:
         ]
         return {
             "engine": source["engine"],
-            "leader": source["leader"],
-            "term": source["term"],
+            "leader": None if cluster.in_database else source["leader"],
+            "term": None if cluster.in_database else source["term"],
             "revision": head["revision"],
             "keys": head["keys"],
             "commits_per_s": self._commit_rate(head),
@@ -331,12 +353,12 @@ class Overview:
         return rate
 
     async def _view_drain(self, cluster: Cluster, query: Query) -> Document:
-        node = _chosen(cluster, query) if query.node else cluster.nodes[0]
+        node = _chosen(cluster, query) if query.node else next(iter(cluster.nodes), None)
         if node is None:
             return {
                 "node": None,
                 "level": CRITICAL,
-                "verdict": f"There is no node {query.node}",
+                "verdict": f"There is no node {query.node}".rstrip(),
                 "checks": [],
                 "moves": [],
             }
@@ -367,7 +389,7 @@ def _has_log(cluster: Cluster, node: str) -> bool:
 
 
 def _node_summary(cluster: Cluster, node: str) -> Document:
-    pulse = cluster.pulses.get(node)
+    pulse, unreached = cluster.pulses.get(node), cluster.unreached(node)
     return {
         "node": node,
         "state": cluster.state(node),
@@ -375,16 +397,19 @@ def _node_summary(cluster: Cluster, node: str) -> Document:
         if node == cluster.source["leader"]
         else "voter"
         if node in cluster.voters
+        else "node"
+        if cluster.in_database
         else "no vote",
         "owned": cluster.facts["census"]["nodes"].get(node, 0),
-        "problem": cluster.problems.get(node) or (pulse and pulse["why"]) or None,
+        "problem": None if unreached else cluster.problems.get(node) or (pulse and pulse["why"]) or None,
+        "unreached": unreached,
     }
 
 
 def _node_figures(cluster: Cluster, node: str) -> Document:
     member, pulse = cluster.facts["members"].get(node, {}), cluster.pulses.get(node, {})
     vitals, source = pulse.get("vitals", {}), cluster.source
-    committed = max(one["committed"] for one in cluster.pulses.values())
+    committed = max(one["committed"] for one in (source, *cluster.pulses.values()))
     skew_s = 0.0 if node == source["node"] else source["skews"].get(node)
     if skew_s is None and source["node"] in pulse.get("skews", ()):
         skew_s = -pulse["skews"][source["node"]]

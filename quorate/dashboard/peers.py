@@ -9,7 +9,8 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from quorate.core import AdminClient, CallTimeout, Clock, QuorateError, RemoteError, Timer, timeout
+from quorate.core import CallTimeout, Clock, QuorateError, RemoteError, Timer, timeout
+from quorate.operations.local_client import Client
 
 PATIENCE_S = 0.35  # for which a viewer waits for an answer
 FIRST_PATIENCE_S = 1.5  # the same for a node that has never been asked, which needs a handshake
@@ -46,12 +47,12 @@ class Answer:
 class Peer:
     """The connection to one node, which is made when it is needed."""
 
-    def __init__(self, clock: Clock, create: Callable[[], AdminClient], patience_s: float) -> None:
+    def __init__(self, clock: Clock, create: Callable[[], Client], patience_s: float) -> None:
         self.answers: dict[tuple[str, str], Answer] = {}
         self._clock = clock
         self._create = create
         self._patience_s = patience_s
-        self._client: AdminClient | None = None
+        self._client: Client | None = None
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._under_way = 0
         self._connecting = asyncio.Lock()
@@ -127,9 +128,7 @@ class Peer:
 class Peers:
     """The peers by their address. Without viewers, there are soon no connections and no timers."""
 
-    def __init__(
-        self, clock: Clock, create: Callable[[str], AdminClient], patience_s: float = PATIENCE_S
-    ) -> None:
+    def __init__(self, clock: Clock, create: Callable[[str], Client], patience_s: float = PATIENCE_S) -> None:
         self.clock = clock
         self.create = create
         self._patience_s = patience_s

@@ -112,6 +112,11 @@ class Drawing:
         if data["total"] > len(data["rows"]):
             yield text(_range(data), "dim")
         yield from self._problems(data["rows"])
+        yield from (
+            text(f"{self._node(row['node'])}: {row['unreached']}", "dim")
+            for row in data["rows"]
+            if row["unreached"]
+        )
         yield Text("\nRow hears column (y yes, X silence, ! closed, . no link, ? no answer)", "dim")
         grid = Table.grid(padding=(0, 1))
         grid.add_column(no_wrap=True)
@@ -200,8 +205,13 @@ class Drawing:
 
     def _store(self, data: Row) -> Iterable[RenderableType]:
         rate = "-" if data["commits_per_s"] is None else f"{data['commits_per_s']:,.0f}"
+        led = (
+            ""
+            if data["term"] is None
+            else f"leader {self._node(data['leader']) or 'none'}, term {data['term']}, "
+        )
         yield text(
-            f"{data['engine']}: leader {self._node(data['leader']) or 'none'}, term {data['term']}, {rate} commits/s, "
+            f"{data['engine']}: {led}{rate} commits/s, "
             f"revision {data['revision']:,}, {counted(data['keys'], 'key')}"
         )
         if data["rows"]:

@@ -80,7 +80,7 @@ class Screen:
         elif key == "s" and query.view in ORDERS:
             self._show(order=_after(query.order, ORDERS[query.view]), offset=0)
         elif key == "n" and data and self.document is not None:
-            nodes = [*[""] * (query.view == "ring"), *self.document["nodes"]]
+            nodes = [*[""] * (query.view == "ring"), *self.document["nodes"]] or [""]
             self._show(node=_after(data.get("node") or data.get("leaving") or "", nodes), open="")
 
     def __rich__(self) -> RenderableType:

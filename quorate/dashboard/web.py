@@ -11,6 +11,7 @@ POST /actions       carries out an action
 import json
 import logging
 from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from quorate.core import ConfigError, QuorateError, RealEntropy, RemoteError
 from quorate.node import Node
+from quorate.operations.local_client import client_for
 
 from .access import Hosts, Tokens
 from .names import Names
@@ -170,7 +172,8 @@ def mounted(node: Node | None, *, user: User | None, hide_names: bool, **options
         if own is None:
             raise ConfigError("the page has no node: pass one to `dashboard`, or use `quorate.asgi.lifespan`")
         names = Names(own.runtime.entropy.token(16) if hide_names else None)
-        return Overview(Peers(own.runtime.clock, own.admin_client), [own.name], names)
+        create = partial(client_for, own=own, dial=own.admin_client)
+        return Overview(Peers(own.runtime.clock, create), [own.name], names)
 
     return Page(overview, user=user or (lambda request: "anybody"), **options)
 

@@ -64,6 +64,12 @@ def find(node: ProcessNode, text: str) -> Pid:
     return Pid(node.name, int(match["creation"] or node.creation), int(match["serial"]))
 
 
+def node_in(text: str) -> str | None:
+    """The node that a pid names, if the text is such a pid."""
+    match = _PID.fullmatch(text.strip())
+    return match["node"] if match and "@" in (match["node"] or "") else None
+
+
 def _summary(node: ProcessNode, pid: Pid) -> dict[str, Any] | None:
     info = node.process_info(pid)
     if info is None:

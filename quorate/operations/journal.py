@@ -5,6 +5,7 @@ from itertools import islice
 from typing import Any
 
 from quorate.consensus import Store
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import NodeLost, NodeUp, ProcessNode
 from quorate.registry.records.members import Member
 from quorate.registry.records.timeline import Change, Reason
@@ -148,6 +149,8 @@ class Journal:
     def _leader_changed(self, leader: str | None) -> None:
         """If this node only loses contact with the leader, nothing has happened to the cluster."""
         before, term = self._leader[0], self._store.status().term
+        if isinstance(self._store, SqlStore):
+            return  # there are no elections: the oldest node leads
         if leader is not None and (leader, term) != self._leader:
             self._leader = leader, term
             after = "" if before in (None, leader) else f", after {before}"

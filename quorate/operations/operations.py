@@ -7,6 +7,7 @@ from typing import Any, Protocol
 from quorate.cluster_store import REPLICATED, replicas_of
 from quorate.consensus import NoQuorum, RaftStore
 from quorate.consensus.engines.raft.backup import encode_backup
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, ConfigError, Links, NoProcess, Pid, ProcessNode, Timer
 from quorate.members import Member
 from quorate.outage import MAJORITY_LOST
@@ -78,12 +79,16 @@ class Operations:
     async def _died(self, args: Any) -> object:
         """Accept the testimony of another node's watchdog."""
         cluster_id, holder, session = args
-        if not isinstance(self._parts.store, RaftStore):
+        if not isinstance(self._parts.store, RaftStore | SqlStore):
             raise ConfigError(f"{self._node.name} has no log, so it cannot close the session of another node")
         await self._parts.store.close_session_of_dead(cluster_id, holder, session)
         return None
 
     async def _take_backup(self) -> bytes:
+        if isinstance(self._parts.store, SqlStore):
+            raise ConfigError(
+                f"the store of {self._node.name} is in a database: use `quorate backup --store URL`"
+            )
         if not isinstance(self._parts.store, RaftStore):
             raise ConfigError(f"{self._node.name} has no log. Ask a node that has one; for etcd, use etcdctl")
         try:
@@ -105,6 +110,10 @@ class Operations:
     async def _change_voters(self, args: Any) -> object:
         action, names, dry_run, force = args
         store = self._parts.store
+        if isinstance(store, SqlStore):
+            raise ConfigError(
+                "nothing was changed: with the store in a database, a node is a member for as long as it runs"
+            )
         if isinstance(store, RaftStore) and store.status().role == "leader":
             if not force:
                 await self._require_states(store, str(action), names)

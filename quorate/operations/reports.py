@@ -11,6 +11,7 @@ from inspect import isawaitable
 from typing import Any, Protocol
 
 from quorate.consensus import RaftStore, Store, StoreError
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import ConfigError, Links, LinkStats, NoProcess, ProcessNode
 from quorate.core.admin.server import Operation
 from quorate.core.links.heartbeat import SILENCE
@@ -164,6 +165,8 @@ class Reports:
                 singletons.cordoned = action == "cordon"
             case "drain":
                 return await node.admin.run("drain", DRAIN_S)
+            case "step-down" if isinstance(self._parts.store, SqlStore):
+                raise ConfigError("with the store in a database, the oldest node leads, so nothing was done")
             case "step-down":
                 if not await self._parts.store.transfer_leadership():
                     raise StoreError(f"{node.name} does not lead, or no other voter has taken over in time")

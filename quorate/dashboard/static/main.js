@@ -83,7 +83,8 @@ function drawFrame() {
   $("#status").className = stale ? "stale" : (doc?.status.level ?? "");
   update($("#status"), h("p", stale || (doc?.status.text ?? "Connecting…")), stale && last && h("small", last));
   $("main").className = problem || !doc?.data || doc.view !== place.view ? "stale" : "";
-  const source = doc?.source && `Reported by node ${short(page, doc.source)} at ${time(doc.at)}${settings.actions ? "" : " · read-only"}`;
+  const from = doc?.source && (doc.source === "store" ? "Read from the store" : `Reported by node ${short(page, doc.source)}`);
+  const source = from && `${from} at ${time(doc.at)}${settings.actions ? "" : " · read-only"}`;
   update($("footer"), h("span", source), h("span.keys", KEYS));
   const mark = !stale && doc && doc.status.level !== "ok" ? "⚠ " : "";
   document.title = `${mark}${VIEWS[place.view].title} · ${settings?.label || "Quorate"}`;

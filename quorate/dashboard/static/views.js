@@ -15,7 +15,7 @@ export const VIEWS = {
   nodes: { title: "Nodes", question: "Which one is sick?", draw: nodes },
   processes: { title: "Processes", question: "What is stuck?", draw: processes },
   ring: { title: "Ring", question: "Is the load even, and what would move?", draw: ring },
-  store: { title: "Store", question: "Is there a quorum, and room on the disks?", draw: store },
+  store: { title: "Store", question: "Can it write, and is there room?", draw: store },
   drain: { title: "Before you drain", question: "What would happen without this node?", draw: drain },
 };
 
@@ -163,9 +163,10 @@ function nodes(page, data) {
     ...(page.settings.actions ? [["", cordon, "num"]] : []),
   ];
   const problems = data.rows.filter((row) => row.problem).map((row) => h("p.problem", `${short(page, row.node)}: ${row.problem}`));
+  const unreached = data.rows.filter((row) => row.unreached).map((row) => note(`${short(page, row.node)}: ${row.unreached}`));
   return [
     heading(page),
-    card(null, table(columns, data.rows, { empty: "There are no nodes on this page." }), problems, data.total > ROWS && pager(page, data, ROWS)),
+    card(null, table(columns, data.rows, { empty: "There are no nodes on this page." }), problems, unreached, data.total > ROWS && pager(page, data, ROWS)),
     h("div.halves", card("Who hears whom", hears(page, data.hears)), card("Loop delay", perNode(page, data.rows, "loop_delay_s"))),
   ];
 }
@@ -309,8 +310,9 @@ function store(page, data) {
     heading(page, data.rows.length > 1 && leader && action(page, "Pass leadership on", { action: "step-down", node: data.leader, confirm: leader, warning })),
     h(
       "div.figures",
-      figure(`leader (${data.engine})`, leader ?? "none", leader ? "" : "critical"),
-      figure("term", number(data.term)),
+      data.term == null
+        ? figure("database", data.engine)
+        : [figure(`leader (${data.engine})`, leader ?? "none", leader ? "" : "critical"), figure("term", number(data.term))],
       figure("commits/s", number(data.commits_per_s)),
       figure("revision", number(data.revision)),
       figure("keys", number(data.keys)),

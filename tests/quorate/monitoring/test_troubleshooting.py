@@ -94,7 +94,10 @@ class Cluster:
 
     async def type_next_block(self, directory_of: str = "a") -> None:
         """Repeat each command until its output has the lines of the page, because a cluster changes by itself."""
-        printed = self._printed | {str(self.folder / directory_of): "/var/lib/quorate"}
+        printed = self._printed | {
+            str(self.folder / directory_of): "/var/lib/quorate",
+            str(self.folder / "quorate.db"): "/srv/quorate.db",
+        }
         for step in self.blocks.pop(0).split("$ ")[1:]:
             command, *expected = step.splitlines()
             for real, shown in printed.items():
@@ -133,6 +136,12 @@ async def no_quorum(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     await cluster.stop("b", "c")
     await cluster.type_next_block()
     await cluster.start("b")
+    await cluster.type_next_block()
+
+
+async def the_store_is_in_a_database(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    async with quorate.Node(store=f"sqlite://{cluster.folder}/quorate.db") as node:
+        await node.ready()
     await cluster.type_next_block()
 
 

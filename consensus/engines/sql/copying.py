@@ -1,0 +1,143 @@
+"""Reads and writes the whole store in a database, without a session: for `quorate backup` and `quorate store copy`.
+
+A copy is founded with `COPY_MARK` in its id, and is complete when its first snapshot is recorded. Until then, nodes refuse
+it, and another copy may take it over. The caller closes the database.
+"""
+
+from collections.abc import Awaitable, Sequence
+from typing import TypeVar
+
+from quorate.consensus.state.keyspace import KeySpace
+from quorate.consensus.state.machine import StoreMachine
+from quorate.consensus.state.snapshot import StateSnapshot
+from quorate.consensus.store import BUSY_TTL_S, NO_SESSION, KeyValue, SessionInfo
+from quorate.core import Clock, ConfigError, Entropy, sleep
+
+from . import snapshots
+from .eras import next_era
+from .limits import BULK_S, within
+from .log_copy import LogCopy
+from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, Identity, LogDatabase, View
+from .rows import damaged
+from .store import new_identity
+
+T = TypeVar("T")
+
+LOOK_S = 0.1  # between two looks for renewed sessions
+
+
+class Renewals:
+    """Tells running nodes from killed ones, which have left a session but do not renew it."""
+
+    def __init__(self) -> None:
+        self._first: dict[int, int] = {}
+
+    def seen(self, sessions: Sequence[SessionInfo], view: View) -> list[str]:
+        """The holders that have signed since the first view of their session. `view` was read for these `sessions`."""
+        beats = {one: view.beats.get(one.id, 0) for one in sessions}
+        return [one.holder for one, beat in beats.items() if beat > self._first.setdefault(one.id, beat)]
+
+
+async def identity_of(database: LogDatabase, clock: Clock) -> Identity:
+    """Raises `DatabaseProblem`, also if there is no cluster."""
+    return await _done(database, clock, database.open(None))
+
+
+async def read_state(database: LogDatabase, clock: Clock) -> StoreMachine:
+    """The state at one moment after this call began. Nodes may be running. Raises `StoreError`s."""
+    await identity_of(database, clock)
+    copy, _ = await _caught_up(database, clock, LogCopy(clock))
+    return copy.machine
+
+
+async def read_stopped(database: LogDatabase, clock: Clock) -> StoreMachine:
+    """The last state. Raises `ConfigError` if nodes are running, and `StoreError`s."""
+    await identity_of(database, clock)
+    copy, view = await _caught_up(database, clock, LogCopy(clock))
+    first, renewals = copy.machine.sessions(), Renewals()
+    wait_s = max((one.ttl_s for one in first), default=0.0)
+    if (
+        not view.current or view.era != copy.era
+    ):  # running nodes cannot sign until they have opened the next era
+        wait_s = 2 * max(wait_s, BUSY_TTL_S)
+    until = clock.monotonic() + wait_s
+    while True:
+        late = clock.monotonic() >= until
+        copy, view = await _caught_up(database, clock, copy, first)
+        sessions = [one for one in copy.machine.sessions() if one.id not in view.dead]
+        if running := [*renewals.seen(first, view), *(one.holder for one in sessions if one not in first)]:
+            raise ConfigError(f"stop the nodes first: {', '.join(sorted(running))}")
+        if late or not sessions:
+            return copy.machine
+        await sleep(clock, LOOK_S)
+
+
+async def write_keys(
+    database: LogDatabase, clock: Clock, entropy: Entropy, items: Sequence[KeyValue], revision: int
+) -> int:
+    """Found a cluster with the keys that belong to no session. Returns how many. All later revisions are above `revision`.
+
+    Raises `ConfigError` if there is a cluster already, and `DatabaseProblem`.
+    """
+    cluster, cookie = new_identity(entropy)
+    await _done(database, clock, database.open(Identity(COPY_MARK + cluster[len(COPY_MARK) :], cookie)))
+    view = await _done(database, clock, database.read(1, ()))
+    if not _is_incomplete(view) or view.anchor is None:
+        raise ConfigError(
+            f"{database.where} has the store of a cluster already, so nothing was copied. Name another file or schema"
+        )
+    era = view.era if view.current else next_era(view, revision)
+    if not view.current:  # the server has changed since an interrupted copy
+        await _done(database, clock, database.begin_era(view.era, era))
+    copied, revision = (
+        [item for item in items if item.session == NO_SESSION],
+        max(revision, view.clock_us, era),
+    )
+    captured = snapshots.Captured(
+        StateSnapshot.of(1, revision, (), KeySpace(copied)), 1, *view.anchor, revision
+    )
+    snapshot = await snapshots.save(database, clock, entropy, captured)
+    if not await _done(database, clock, database.set_snapshot(era, snapshot)):
+        raise DatabaseProblem(
+            f"nothing was copied, because {database.where} has restarted or got another copy meanwhile. Repeat this command"
+        )
+    return len(copied)
+
+
+async def _caught_up(
+    database: LogDatabase, clock: Clock, copy: LogCopy, sessions: Sequence[SessionInfo] = ()
+) -> tuple[LogCopy, View]:
+    """Apply at least the rows that are there now. Returns that state, and the last view."""
+    end, loaded = None, None
+    while True:
+        view = await _done(database, clock, database.read(copy.n, sessions))
+        if _is_incomplete(view):
+            raise DatabaseProblem(
+                f"`quorate store copy` has not completed {database.where}: repeat that command", lasting=True
+            )
+        end = view.last if end is None else min(end, view.last)
+        if copy.is_continued_by(view):
+            await copy.apply(view.rows)
+            if copy.n >= end:
+                return copy, view
+        elif loaded == (view.snapshot, copy.n):
+            raise damaged(f"the log does not continue the snapshot at row {copy.n}")
+        else:
+            copy = await snapshots.load(database, clock, view.snapshot)
+            loaded = view.snapshot, copy.n
+
+
+def _is_incomplete(view: View) -> bool:
+    return view.cluster.startswith(COPY_MARK) and view.snapshot == NO_SNAPSHOT
+
+
+async def _done(database: LogDatabase, clock: Clock, call: Awaitable[T]) -> T:
+    """Wait for a call with a time limit. Its problem names the database, because a copy has two."""
+    try:
+        return await within(clock, BULK_S, call)
+    except DatabaseProblem as problem:
+        if database.where in str(problem):
+            raise
+        raise DatabaseProblem(
+            f"{database.where} cannot be used: {problem}", in_doubt=problem.in_doubt, lasting=problem.lasting
+        ) from problem
