@@ -1,5 +1,6 @@
 """Reads the address of a state store, as in `Node(states="postgresql://db/app")`."""
 
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url
 from quorate.core import ConfigError
 
 from .port import StateStore
@@ -15,7 +16,7 @@ def state_store(address: str) -> StateStore:
     try:
         if scheme == "sqlite" and rest:
             return SqliteStates(rest)
-        if scheme in ("postgres", "postgresql") and found:
+        if is_postgres_url(address):
             from .postgres import PostgresStates
 
             return PostgresStates(address)

@@ -8,6 +8,10 @@ from typing import Any
 
 import asyncpg
 
+from quorate.consensus.engines.sql.postgres_connector import Connector
+from quorate.consensus.engines.sql.postgres_schema import DURABLY, entrance, find, quoted
+from quorate.consensus.engines.sql.postgres_url import read_url
+
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import Changes, Fence, stale
 
@@ -28,8 +32,11 @@ CREATE UNIQUE INDEX IF NOT EXISTS quorate_parts_index ON quorate_parts (sha256(o
 # Logical replication needs primary keys, and an index of hashes cannot be one. So each table gets a column for that alone. Earlier
 # versions go on working, because it comes last and has a default.
 PRIMARY_KEY = "ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
-WITHOUT_IDENTITY = """
-SELECT relname FROM pg_class WHERE oid IN ('quorate_fences'::regclass, 'quorate_parts'::regclass) AND relreplident = 'd'
+TABLES = """
+SELECT relname FROM pg_class WHERE relname IN ('quorate_fences', 'quorate_parts')
+AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
+"""
+WITHOUT_IDENTITY = f"""{TABLES} AND relreplident = 'd'
 AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisprimary)
 """
 REWRITE_BYTES = 32 * 1024 * 1024  # of a table with its indexes; all writes wait while it is rewritten
@@ -39,7 +46,7 @@ MIGRATION = f"""
 DO $$ DECLARE one name; BEGIN
     SET LOCAL lock_timeout = '2s';
     LOCK quorate_fences, quorate_parts;
-    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY}) LOOP
+    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY.replace("$1", "current_schema()")}) LOOP
         IF pg_total_relation_size(one::regclass) > {REWRITE_BYTES} OR pg_relation_size(one::regclass) > 0 AND EXISTS (
             SELECT FROM pg_publication_tables WHERE tablename = one AND schemaname = ANY (current_schemas(false))
         ) THEN
@@ -50,17 +57,15 @@ DO $$ DECLARE one name; BEGIN
     END LOOP;
 END $$
 """
-WITH_FULL_IDENTITY = (
-    "SELECT relname FROM pg_class WHERE oid = ANY ($1::text[]::regclass[]) AND relreplident = 'f'"
-)
+WITH_FULL_IDENTITY = f"{TABLES} AND relname = ANY ($2::text[]) AND relreplident = 'f'"
 ADD_FENCE = "INSERT INTO quorate_fences VALUES ($1, $2) ON CONFLICT DO NOTHING"
 RAISE_FENCE = """
 UPDATE quorate_fences SET fence = $2 WHERE sha256(owner) = sha256($1) AND fence BETWEEN $3 AND $2 RETURNING true
 """
 # One statement has one snapshot, of one server. The row without a part has the fence.
 READ = """
-SELECT part, value FROM quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
-UNION ALL SELECT NULL, convert_to(fence, 'UTF8') FROM quorate_fences WHERE sha256(owner) = sha256($1)
+SELECT part, value FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
+UNION ALL SELECT NULL, convert_to(fence, 'UTF8') FROM {schema}.quorate_fences WHERE sha256(owner) = sha256($1)
 """
 CHANGE = """
 WITH changes AS (SELECT * FROM unnest($3::bytea[], $4::bytea[]) AS given (part, value)),
@@ -72,16 +77,19 @@ INSERT INTO quorate_parts SELECT $1, $2, part, value FROM changes WHERE value IS
 ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
 """
 # A node may be paused in a transaction, where it holds the lock on the fence that the next owner needs.
-BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '3s'"
+BEGIN = f"""
+BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '3s'; SELECT {DURABLY}
+"""
 
 
 class PostgresStates(CheckedStore):
-    """A `StateStore`. `url` is as for libpq: `postgresql://user:password@host/database?search_path=schema`."""
+    """A `StateStore`. `url` is as for libpq: `postgresql://user:password@host/database?schema=name`."""
 
     name = "postgres"
 
     def __init__(self, url: str) -> None:
-        self._url = url
+        self._connector = Connector(read_url(url))
+        self._schema = ""  # quoted; each transaction names it, because a pooler keeps no search path
         self._pool: Any = None
         self._has_tables = False
         self._migrated = False  # or it was tried
@@ -90,18 +98,18 @@ class PostgresStates(CheckedStore):
     async def fence(self, owner: bytes) -> Fence | None:
         async with self._connection() as connection:
             text = await connection.fetchval(
-                "SELECT fence FROM quorate_fences WHERE sha256(owner) = sha256($1)", owner
+                f"SELECT fence FROM {self._schema}.quorate_fences WHERE sha256(owner) = sha256($1)", owner
             )
         return None if text is None else Fence.parse(text)
 
     async def fences(self) -> dict[bytes, Fence]:
         async with self._connection() as connection:
-            rows = await connection.fetch("SELECT owner, fence FROM quorate_fences")
+            rows = await connection.fetch(f"SELECT owner, fence FROM {self._schema}.quorate_fences")
         return {owner: Fence.parse(text) for owner, text in rows}
 
     async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
         async with self._connection() as connection:
-            parts = dict(await connection.fetch(READ, owner, key))
+            parts = dict(await connection.fetch(READ.format(schema=self._schema), owner, key))
         text = parts.pop(None, None)
         return None if text is None else Fence.parse(text.decode()), parts
 
@@ -122,7 +130,7 @@ class PostgresStates(CheckedStore):
     async def _fenced(self, owner: bytes, fence: Fence, since: Fence, *, known: bool) -> AsyncIterator[Any]:
         """A transaction that has raised the fence."""
         async with self._connection() as connection:
-            await connection.execute(BEGIN)
+            await connection.execute(f"{BEGIN}; SET LOCAL search_path = {self._schema}")
             if not known:
                 await connection.execute(ADD_FENCE, owner, fence.text())
             if not await connection.fetchval(RAISE_FENCE, owner, fence.text(), since.text()):
@@ -136,17 +144,12 @@ class PostgresStates(CheckedStore):
         async with self._connecting:
             if self._pool is None:
                 self._pool = await asyncpg.create_pool(
-                    self._url, min_size=0, max_size=CONNECTIONS, reset=_as_it_is
+                    connect=self._connect, min_size=0, max_size=CONNECTIONS, reset=_as_it_is
                 )
         async with self._pool.acquire() as connection:
             try:
-                if not self._has_tables:  # a role that may not create tables can use existing ones
-                    if not await connection.fetchval("SELECT to_regclass('quorate_parts_index')"):
-                        await connection.execute(SCHEMA)
-                        self._migrated = False
-                    if not self._migrated and (tables := await connection.fetch(WITHOUT_IDENTITY)):
-                        self._migrated = True
-                        await _add_primary_keys(connection, [name for (name,) in tables])
+                if not self._has_tables:
+                    await self._find_tables(connection)
                     self._has_tables = True
                 yield connection
             except BaseException:
@@ -155,21 +158,37 @@ class PostgresStates(CheckedStore):
                     connection.terminate()
                 raise
 
+    async def _connect(self, *_: object, **__: object) -> Any:
+        try:
+            return await self._connector.connect()
+        except (OSError, ValueError, asyncpg.PostgresError, asyncpg.TargetServerAttributeNotMatched) as error:
+            raise ConnectionError(self._connector.problem(error).args[0]) from None
 
-async def _add_primary_keys(connection: Any, tables: list[str]) -> None:
+    async def _find_tables(self, connection: Any) -> None:
+        schema, exists = await find(connection, self._connector.url.schemas, "quorate_parts_index")
+        self._schema = quoted(schema)
+        if not exists:  # a role that may not create tables can use existing ones
+            await connection.execute(entrance(schema) + SCHEMA)
+            self._migrated = False
+        if not self._migrated and (tables := await connection.fetch(WITHOUT_IDENTITY, schema)):
+            self._migrated = True
+            await _add_primary_keys(connection, schema, [name for (name,) in tables])
+
+
+async def _add_primary_keys(connection: Any, schema: str, tables: list[str]) -> None:
     """The store works without them, so a refusal is only logged."""
     try:
-        await connection.execute(MIGRATION)
+        await connection.execute(entrance(schema) + MIGRATION)
     except asyncpg.PostgresError as error:
         why = f"{error}. States work without it, but not with logical replication. The next start tries again"
     else:
-        tables = [name for (name,) in await connection.fetch(WITH_FULL_IDENTITY, tables)]
+        tables = [name for (name,) in await connection.fetch(WITH_FULL_IDENTITY, schema, tables)]
         why = "it is large or published. It has REPLICA IDENTITY FULL instead, with which replication works, but slowly"
     for table in tables:
         log.warning(
             "the table %s did not get a primary key: %s. To add the key, which makes all writes wait, run as its owner: "
             "ALTER TABLE %s %s, REPLICA IDENTITY DEFAULT",
-            *(table, why, table, PRIMARY_KEY),
+            *(table, why, f"{quoted(schema)}.{table}", PRIMARY_KEY),
         )
 
 

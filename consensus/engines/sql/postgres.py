@@ -10,7 +10,7 @@ import struct
 import zlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 import asyncpg
 
@@ -18,10 +18,13 @@ from quorate.consensus.store import SessionInfo
 
 from .port import FORMAT, DatabaseProblem, Identity, Row, SnapshotId, View
 from .postgres_connector import Connector
-from .postgres_schema import FIND, creation, quoted
+from .postgres_schema import creation, find, quoted
 from .postgres_url import read_url
 
+T = TypeVar("T")
+
 HINT_GAP_S = 0.02  # between two hints of one node
+HINT_TIMEOUT_S = 1.0  # signs wait behind a hint
 LAST_HINT_S = 0.1  # `close` waits this long for a hint to leave
 # A commit that notifies holds a lock of the whole server. So it must neither wait for the disk, nor long for that lock.
 HINT = """
@@ -132,9 +135,8 @@ class PostgresLog:
     async def _find(self, line: "_Line", proposed: Identity | None = None) -> str:
         """Returns the schema that has the tables. With `proposed`, it makes them if needed."""
         path = (self._schema,) if self._schema else self._connector.url.schemas
-        found = await line.fetch(FIND, path, "quorate_head")
-        schema: str = found[0][0] if found else "public"
-        if not (found and found[0][1]):
+        schema, exists = await line.run(lambda connection: find(connection, path, "quorate_head"))
+        if not exists:
             if proposed is None:
                 raise DatabaseProblem(
                     f"the database {self.where} has no store in the schema {schema}. Check the URL, or start a node first",
@@ -185,7 +187,7 @@ class _Line:
     def fetch(self, statement: str, *arguments: object, writes: bool = False) -> Awaitable[Any]:
         return self.run(lambda connection: connection.fetch(statement, *arguments), writes=writes)
 
-    async def run(self, action: Callable[[Any], Awaitable[Any]], *, writes: bool = False) -> Any:
+    async def run(self, action: Callable[[Any], Awaitable[T]], *, writes: bool = False) -> T:
         async with self._turn:
             sent = False
             try:
@@ -277,20 +279,32 @@ class _Hints:
 
     async def _listen_on(self, connection: Any, schema: str) -> None:
         if not self._listener.pooled:  # a pooler would pass the hints to its other clients
-            await connection.add_listener(_channel(schema), self._on_hint)
             self._listening = connection
-            self.send(schema)
+            with suppress(asyncpg.PostgresError):  # reads work without it
+                await connection.add_listener(_channel(schema), self._on_hint)
+                self.send(schema)
 
     async def _send(self, channel: str) -> None:
         while self._due:
             self._due = False
-            with suppress(DatabaseProblem):
-                await self._sender.run(lambda connection: self._notify(connection, channel))
+            try:
+                async with asyncio.timeout(HINT_TIMEOUT_S):
+                    await self._sender.run(lambda connection: self._notify(connection, channel))
+            except (DatabaseProblem, TimeoutError):
+                self._test_again()
             await asyncio.sleep(HINT_GAP_S)
 
     async def _notify(self, connection: Any, channel: str) -> None:
-        with suppress(asyncpg.PostgresError):  # a refused hint must not cost the connection that signs
-            await connection.fetch(HINT, channel, self._own)
+        """A refused hint must not cost the connection that signs."""
+        with suppress(asyncpg.PostgresError):
+            try:
+                await connection.fetch(HINT, channel, self._own)
+            except asyncpg.LockNotAvailableError:
+                self._test_again()
+
+    def _test_again(self) -> None:
+        if not self.arrive:
+            self._listening = None
 
     def _on_hint(self, connection: object, pid: int, channel: str, sender: str) -> None:
         self._proven = connection

@@ -43,7 +43,7 @@ _REFUSALS = {
     "53300": ("has too many connections. A node needs two: raise the limit, or use a pooler", False),
     "55P03": ("is blocked by a lock, or waits for a synchronous standby. See pg_stat_activity", False),
 }
-_BAD_PARAMETER = ("refused a parameter of the URL. Correct or remove it", True)
+_BAD_PARAMETER = ("cannot be used with a parameter of its URL. Correct or remove it", True)
 # PgBouncer has one SQLSTATE for all its errors.
 _POOLER_REFUSALS = {
     "authentication failed": _REFUSALS["28"],
@@ -107,6 +107,8 @@ class Connector:
         )
 
     async def _connect_to(self, host: Host) -> Any:
+        if host.name and not host.name.startswith("/"):
+            _check_files(self.url)
         if self.url.system_roots and self._tls is None:
             self._tls = await asyncio.to_thread(_system_tls, self.url)
         pooled = self.pooled
@@ -155,6 +157,19 @@ def _refusal_of_login(error: Exception) -> tuple[str, bool] | None:
         return "has no TLS, which sslmode or channel_binding demands", True
     known = (refusal for words, refusal in _POOLER_REFUSALS.items() if words in str(error))
     return _refusal(error) or next(known, None)
+
+
+def _check_files(url: PostgresUrl) -> None:
+    """The error of `ssl` would name no file, and look like that of a missing socket."""
+    mode = url.parameters.get("sslmode", "prefer")
+    names = [] if mode == "disable" else ["sslcert"]
+    if mode not in ("disable", "allow", "prefer") and not url.system_roots:
+        names.append("sslrootcert")
+    if names and "sslcert" in url.parameters:
+        names.append("sslkey")
+    for name in names:
+        if name in url.parameters and not os.access(url.parameters[name], os.R_OK):
+            raise ValueError(f"the file of {name} cannot be read")
 
 
 def _system_tls(url: PostgresUrl) -> ssl.SSLContext:

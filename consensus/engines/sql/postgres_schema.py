@@ -7,13 +7,15 @@ While a transaction of the application holds back vacuum, old versions of rows s
 only locks the head, the last row is `max(n)`, and each beat has a new key. Look-ups begin at the living end of an index.
 """
 
+from collections.abc import Sequence
+from typing import Any
+
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
 
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
 
-# The first schema of the path $1 that has the relation $2, or else the first that exists, or else the first.
-FIND = """
+_FIND = """
 SELECT wanted, c.oid IS NOT NULL
 FROM unnest(coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[])) WITH ORDINALITY AS path (entry, place)
 CROSS JOIN LATERAL coalesce(nullif(entry, '$user'), current_user::text) AS wanted
@@ -168,6 +170,15 @@ _ROUTINES = (
 
 def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
+
+
+async def find(connection: Any, path: Sequence[str], relation: str) -> tuple[str, bool]:
+    """Returns the schema for a table or an index, and whether that is there. An empty path means the role's own.
+
+    It is the first schema of the path that has the relation, or else the first that exists, or else the first.
+    """
+    found = await connection.fetch(_FIND, path, relation)
+    return (found[0][0], found[0][1]) if found else ("public", False)
 
 
 def entrance(schema: str) -> str:

@@ -56,7 +56,7 @@ statement_cache_size supa tcp_user_timeout uselibpqcompat
 # The first words of the server's settings, such as statement_timeout. The server checks the whole name.
 _SETTINGS = """
 application array backend backslash bytea check client commit compute constraint cpu createrole cursor
-datestyle deadlock debug default dynamic effective enable escape event exit extension extra from
+datestyle deadlock debug default dynamic effective enable escape event exit extension extra force from
 geqo gin hash icu idle intervalstyle io jit join lc lo local lock log logical maintenance max min
 parallel password plan quote random recursive role row scram search seq session standard statement
 stats synchronize synchronous tcp temp timezone trace track transaction transform update vacuum wal
@@ -125,9 +125,7 @@ def read_url(text: str) -> PostgresUrl:
     given = {name: value for name, value in given.items() if name not in _IGNORED.split()}
     for name in given:
         if not (name in _FOR_ASYNCPG.split() or "." in name or name.split("_")[0] in _SETTINGS.split()):
-            if (
-                "@" in text.partition("?")[2] and "user" not in given
-            ):  # the name may be a piece of the password
+            if "@" in given[name]:  # the name may be a piece of the password
                 raise ConfigError(_MALFORMED)
             raise ConfigError(
                 f"the parameter {name} of the PostgreSQL URL is not supported. Remove it, or if it is a setting of the "
