@@ -79,13 +79,13 @@ def postgres(sockets, data=None, *options):
 
 
 @contextmanager
-def standby(primary):
+def standby(primary, *options):
     """Runs a standby with what the server at this address has now, and yields its address. It receives nothing later."""
     with folder() as sockets:
         data = sockets / "data"
         run_postgres_program("pg_basebackup", "-d", primary, "-D", data, "--checkpoint=fast", "--no-sync")
         (data / "standby.signal").touch()
-        with postgres(sockets, data) as address:
+        with postgres(sockets, data, *options) as address:
             yield address
 
 
