@@ -62,10 +62,10 @@ ADD_FENCE = "INSERT INTO quorate_fences VALUES ($1, $2) ON CONFLICT DO NOTHING"
 RAISE_FENCE = """
 UPDATE quorate_fences SET fence = $2 WHERE sha256(owner) = sha256($1) AND fence BETWEEN $3 AND $2 RETURNING true
 """
-# One statement has one snapshot, of one server. The row without a part has the fence.
+# One statement has one snapshot, of one server. The row without a part has the fence. It locks in the order of a write.
 READ = """
-SELECT part, value FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
-UNION ALL SELECT NULL, convert_to(fence, 'UTF8') FROM {schema}.quorate_fences WHERE sha256(owner) = sha256($1)
+SELECT NULL, convert_to(fence, 'UTF8') FROM {schema}.quorate_fences WHERE sha256(owner) = sha256($1)
+UNION ALL SELECT part, value FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
 """
 CHANGE = """
 WITH changes AS (SELECT * FROM unnest($3::bytea[], $4::bytea[]) AS given (part, value)),
@@ -178,7 +178,7 @@ class PostgresStates(CheckedStore):
 async def _add_primary_keys(connection: Any, schema: str, tables: list[str]) -> None:
     """The store works without them, so a refusal is only logged."""
     try:
-        await connection.execute(entrance(schema) + MIGRATION)
+        await connection.execute(f"SET LOCAL search_path = {quoted(schema)}; {MIGRATION}")
     except asyncpg.PostgresError as error:
         why = f"{error}. States work without it, but not with logical replication. The next start tries again"
     else:

@@ -58,7 +58,7 @@ _SETTINGS = """
 application array backend backslash bytea check client commit compute constraint cpu createrole cursor
 datestyle deadlock debug default dynamic effective enable escape event exit extension extra force from
 geqo gin hash icu idle intervalstyle io jit join lc lo local lock log logical maintenance max min
-parallel password plan quote random recursive role row scram search seq session standard statement
+parallel password plan quote random recursive restrict role row scram search seq session standard statement
 stats synchronize synchronous tcp temp timezone trace track transaction transform update vacuum wal
 work xmlbinary xmloption
 """

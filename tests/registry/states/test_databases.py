@@ -370,6 +370,26 @@ def test_nodes_add_the_primary_keys_together_while_an_earlier_version_writes(fol
     assert "primary key" not in caplog.text
 
 
+def test_a_read_does_not_deadlock_with_the_addition_of_the_primary_keys(folder, stack):
+    url = start("postgres", folder, stack)
+
+    async def main():
+        store, migration = state_store(url), await asyncpg.connect(url)
+        await store.fences()
+        await migration.execute("BEGIN; LOCK quorate_fences")
+        reading = asyncio.create_task(store.load(b"owner", b""))
+        try:
+            while not await migration.fetch("SELECT FROM pg_locks WHERE NOT granted"):
+                assert not reading.done()
+            await migration.execute("LOCK quorate_parts NOWAIT")
+        finally:
+            await migration.close()
+            await reading
+            await store.close()
+
+    run(main())
+
+
 @pytest.mark.parametrize("why", ["published", "large"])
 def test_a_table_that_must_not_be_rewritten_can_be_published_too(why, folder, stack, caplog):
     url = start("postgres", folder, stack, released=True)
