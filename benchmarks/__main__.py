@@ -26,6 +26,7 @@ from . import (
     startup,
 )
 from .links import comparison as links
+from .sql import comparison as sql
 from .table import Row, as_json, show
 
 BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
@@ -36,6 +37,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "registry": registry.run,
     "failover": cluster.failover,
     "watchdog": failover.run,
+    "sql": sql.run,
     "singletons": singletons.run,
     "objects": singletons.objects,
     "calls": calls.run,

@@ -25,6 +25,8 @@ from .links import comparison
 from .links.comparison import System
 from .links.method import Figure, Plan
 from .peers import CALLS
+from .sql import comparison as sql
+from .sql import server
 from .table import Row, median
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "evidence.md"
@@ -51,6 +53,7 @@ ROWS = {  # the title and the unit of each figure, in the order of the table
     "remote_one-way": ("Remote one-way messages", "/s"),
     "remote_bulk": ("Remote messages of 1 MiB", "MB/s"),
     "remote_ping": ("Remote call during transfers of 64 MiB, 99th percentile", "ms"),
+    **{key: (title, unit) for key, (title, unit, _) in sql.TITLES.items()},
 }
 
 Results = Iterator[tuple[str, Mapping[str, Sequence[float]]]]
@@ -114,7 +117,12 @@ def links() -> Results:
             yield systems[System(row.system)], {keys[row.benchmark]: row.rounds}
 
 
-PARTS: tuple[Callable[[], Results], ...] = (failovers, objects, names, processes, links)
+def databases() -> Results:
+    for system, figures in sql.figures().items():
+        yield OURS if system == sql.OURS else system, figures
+
+
+PARTS: tuple[Callable[[], Results], ...] = (failovers, objects, names, processes, links, databases)
 
 
 def version(package: str) -> str | None:
@@ -130,9 +138,11 @@ def conditions(load: float) -> str:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
     otp = 'io:format("~s", [erlang:system_info(otp_release)]), halt().'
+    postgres = server.programs()
     peers = {
         "Erlang/OTP": output("erl", "-noinput", "-eval", otp) if erlang.installed() else None,
         "etcd": output("etcd", "--version").split()[2] if etcd.installed() else None,
+        "PostgreSQL": output(f"{postgres}/postgres", "--version").split()[2] if postgres else None,
         **{name: version(name) for name in ("casty", "xoscar", "pykka")},
     }
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
