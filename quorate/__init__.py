@@ -174,6 +174,8 @@ if TYPE_CHECKING:
         only_one,
     )
 
+    from . import asgi as asgi
+    from .background import BackgroundNode, start
     from .client import SyncClient, SyncRef, connect
     from .loop import run
     from .members import Member
@@ -192,6 +194,7 @@ __all__ = [
     "TLS",
     "Application",
     "ApplicationFailed",
+    "BackgroundNode",
     "Busy",
     "Cached",
     "CallCycle",
@@ -353,6 +356,7 @@ __all__ = [
     "run",
     "sim_test",
     "sometimes",
+    "start",
 ]
 
 # The modules that have these names, each after those that it imports. They are always loaded in this order, so threads
@@ -372,9 +376,11 @@ _HOMES = (
     "monitoring.checks",
     "loop",
     "client",
+    "background",
 )
 # Submodules that need no import of their own. Those that are no home are loaded with all homes.
 _SUBMODULES = (
+    "asgi",
     "client",
     "cluster_store",
     "consensus",

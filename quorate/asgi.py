@@ -1,6 +1,6 @@
 """A node that lives as long as a web application, on its event loop.
 
-    app = FastAPI(lifespan=quorate.asgi.lifespan(lambda: quorate.Node("web@10.0.0.7", cookie=..., cluster=[...])))
+    app = FastAPI(lifespan=quorate.asgi.lifespan(exports=[Ledger], store=os.environ["DATABASE_URL"], ready_s=0))
 
     @app.get("/balance")
     async def balance(request: Request) -> int:
@@ -14,10 +14,12 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, TypedDict
+from functools import partial
+from typing import Any, TypedDict, Unpack
 
 from .core import ConfigError
 from .node import Node
+from .node_options import NodeOptions, checked_options, warn_if_alone
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -35,18 +37,36 @@ class State(TypedDict):
 
 
 def lifespan(
-    create: Callable[[], Node], *, ready_s: float = 60.0, drain_s: float = 10.0
+    create: Callable[[], Node] | None = None,
+    *,
+    ready_s: float = 60.0,
+    drain_s: float = 10.0,
+    **options: Unpack[NodeOptions],
 ) -> Callable[[Any], AbstractAsyncContextManager[State]]:
-    """Return a lifespan that opens the node of `create()`, and closes it when the application ends.
+    """Return a lifespan that opens a node, and closes it when the application ends.
+
+    `options` are the arguments of `Node`. Or pass a function, `create`, that returns the node.
+    Raises what `Node` raises for invalid arguments.
 
     The application accepts requests as soon as names and singletons are available. If that takes more than `ready_s`
-    seconds, its start fails. At its end, the node first hands its singletons over, for at most `drain_s` seconds.
+    seconds, its start fails. With `ready_s=0`, it does not wait: it serves while the store is away, and the node joins later.
+    At its end, the node first hands its singletons over, for at most `drain_s` seconds.
     """
+    if create is None:
+        create = partial(Node, **checked_options(options))
+    elif not callable(create):
+        raise ConfigError("name the arguments of the node, as in lifespan(exports=[poll], store=url)")
+    elif options:
+        raise ConfigError(
+            f"a function makes the node, so pass {', '.join(options)} to the Node in that function"
+        )
 
     @asynccontextmanager
     async def run(app: Any) -> AsyncIterator[State]:
         async with create() as node:
-            await node.ready(timeout_s=ready_s)
+            warn_if_alone(node)
+            if ready_s != 0:
+                await node.ready(timeout_s=ready_s)
             yield State(node=node)
             await node.drain(drain_s)
 
@@ -60,10 +80,16 @@ class WithNode:
     """
 
     def __init__(
-        self, app: Application, create: Callable[[], Node], *, ready_s: float = 60.0, drain_s: float = 10.0
+        self,
+        app: Application,
+        create: Callable[[], Node] | None = None,
+        *,
+        ready_s: float = 60.0,
+        drain_s: float = 10.0,
+        **options: Unpack[NodeOptions],
     ) -> None:
         self._app = app
-        self._lifespan = lifespan(create, ready_s=ready_s, drain_s=drain_s)
+        self._lifespan = lifespan(create, ready_s=ready_s, drain_s=drain_s, **options)
         self._state: dict[str, Any] = {}
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
@@ -98,7 +124,7 @@ class WithHealth:
     """An ASGI application that also answers `GET /livez` and `GET /readyz`: with 200, or with 503 and the reason.
 
         app.add_middleware(WithHealth)                      # FastAPI or Starlette, with `lifespan`
-        application = WithNode(WithHealth(app), create)     # any other, such as Django's
+        application = WithNode(WithHealth(app), store=url)  # any other, such as Django's
 
     It reports on `node`, by default the one in the request's state. The reason may contain the addresses of nodes.
     """

@@ -1,6 +1,6 @@
 """Uses a cluster from a script, a notebook, or a program without an event loop.
 
-with quorate.connect(["a@10.0.0.1:9101"]) as cluster:
+with quorate.connect(store="postgresql://db/app") as cluster:
     ledger = cluster.singleton(LEDGER)
     print(ledger.call(Ledger.post, 5))
 
@@ -10,22 +10,28 @@ async with quorate.connect(["a@10.0.0.1:9101"]) as node:
 """
 
 import asyncio
+import logging
 import os
 import threading
-from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import CancelledError
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import CancelledError, Future
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
+from quorate.core.values.exports import declared
 from quorate.registry import Name, Singleton, Topic
 from quorate.registry.groups.topic import GroupName
 
 from .loop import loop_factory
 from .node import Node
+from .node_config import STORE_VARIABLE
 from .presets import Preset
+
+log = logging.getLogger("quorate.node")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -43,9 +49,18 @@ class ClientNode(Node):
 class SyncRef(Generic[S_co]):
     """A reference for code without an event loop. Its calls raise what those of `Ref` raise."""
 
-    def __init__(self, client: "SyncClient", ref: Ref[S_co]) -> None:
+    def __init__(self, client: "SyncClient", ref: Ref[S_co] | Callable[[Node], Awaitable[Ref[S_co]]]) -> None:
         self._client = client
-        self._ref = ref
+        self._find = ref
+        self._found: tuple[Node, Ref[S_co]] | None = None
+
+    async def _on(self, node: Node) -> Ref[S_co]:
+        """The reference on a node. After a fork, the client has another node."""
+        if isinstance(self._find, Ref):
+            return self._find
+        if self._found is None or self._found[0] is not node:
+            self._found = node, await self._find(node)
+        return self._found[1]
 
     @overload
     def call(
@@ -59,40 +74,56 @@ class SyncRef(Generic[S_co]):
     def call(self, method: Callable[Concatenate[S_co, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     def call(self, method: Callable[Concatenate[S_co, P], Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Call a method and wait for its result. See `Ref.call`."""
-        return self._client.run(self._ref.call(method, *args, **kwargs))
+
+        async def call(node: Node) -> Any:
+            return await (await self._on(node)).call(method, *args, **kwargs)
+
+        return self._client._with_node(call)
 
     def cast(
         self, method: Callable[Concatenate[S_co, P], object], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Call a method without waiting for it. See `Ref.cast`."""
 
-        async def cast() -> None:
-            self._ref.cast(method, *args, **kwargs)
+        async def cast(node: Node) -> None:
+            (await self._on(node)).cast(method, *args, **kwargs)
 
-        self._client.run(cast())
+        self._client._with_node(cast)
 
     def within(self, timeout_s: float | None) -> "SyncRef[S_co]":
         """The same reference with another timeout for its calls, in seconds. None: no timeout."""
-        return SyncRef(self._client, self._ref.within(timeout_s))
+
+        async def find(node: Node) -> Ref[S_co]:
+            return (await self._on(node)).within(timeout_s)
+
+        return SyncRef(self._client, find)
 
 
 class LoopThread:
     """An event loop in a thread of its own. It does not exist in forked processes."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "quorate client") -> None:
         self._loop = (loop_factory() or asyncio.new_event_loop)()
         self._process = os.getpid()
         self._ended = False
         self._lock = threading.Lock()  # so that nothing is submitted after the end
-        self._thread = threading.Thread(target=self._loop.run_forever, name="quorate client", daemon=True)
+        self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
     def forked(self) -> bool:
         """Whether this is another process than that of the thread."""
         return os.getpid() != self._process
 
-    def run(self, work: Coroutine[Any, Any, R]) -> R:
-        """Run a coroutine and return its result. Raises `RuntimeError` if the thread has ended, or ends meanwhile."""
+    def require_other_thread(self) -> None:
+        """Raises `RuntimeError` in the thread of the loop, which would wait for itself."""
+        if threading.current_thread() is self._thread:
+            raise RuntimeError(
+                "this call blocks, and was made on the event loop of the node, so nothing was done. "
+                "There, await the methods of the node itself, as in `await cluster.node.entity(...).call(...)`"
+            )
+
+    def submit(self, work: Coroutine[Any, Any, R]) -> Future[R]:
+        """Start a coroutine. Raises `RuntimeError` if the thread has ended."""
         if self.forked():
             work.close()
             raise RuntimeError(
@@ -105,7 +136,13 @@ class LoopThread:
                 raise RuntimeError(
                     "this connection is closed, so nothing was sent: call quorate.connect() again"
                 )
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
+            return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def run(self, work: Coroutine[Any, Any, R]) -> R:
+        """Run a coroutine and return its result. Raises `RuntimeError` if the thread has ended, or ends meanwhile."""
+        with _closed_on_error(work):
+            self.require_other_thread()
+        future = self.submit(work)
         try:
             return future.result()
         except CancelledError:
@@ -126,6 +163,16 @@ class LoopThread:
         self._loop.close()
 
 
+@contextmanager
+def _closed_on_error(work: Coroutine[Any, Any, Any]) -> Iterator[None]:
+    """Prevent the warning that a refused coroutine was never awaited."""
+    try:
+        yield
+    except BaseException:
+        work.close()
+        raise
+
+
 async def _cancel_others() -> None:
     """Cancel all other tasks of this event loop, and wait for their end."""
     others = asyncio.all_tasks() - {asyncio.current_task()}
@@ -141,34 +188,71 @@ class SyncClient:
     """
 
     def __init__(self, node: Node, thread: LoopThread) -> None:
-        self.node = node
+        self._node = node
         self._thread = thread
+
+    def _running(self) -> tuple[Node, LoopThread]:
+        return self._node, self._thread
+
+    def _with_node(self, work: Callable[[Node], Coroutine[Any, Any, R]]) -> R:
+        node, thread = self._running()
+        return thread.run(work(node))
+
+    @property
+    def node(self) -> Node:
+        """The node. Use it only on its event loop: see `run`."""
+        return self._running()[0]
 
     def run(self, work: Coroutine[Any, Any, R]) -> R:
         """Run a coroutine on the event loop of the node, for example `client.run(client.node.registry.names())`."""
-        return self._thread.run(work)
+        with _closed_on_error(work):
+            _, thread = self._running()
+        return thread.run(work)
 
     def singleton(self, name: Name[One]) -> SyncRef[One]:
         """Find a singleton, or have it started. See `Node.singleton`."""
-        return SyncRef(self, self.run(self.node.singleton(name)))
+        ref = SyncRef(self, lambda node: node.singleton(name))
+        self._with_node(ref._on)
+        return ref
+
+    def entity(self, kind: type[One], key: object) -> SyncRef[One]:
+        """Return a reference to an entity immediately. Its calls also raise the errors of `Node.entity`."""
+
+        async def find(node: Node) -> Ref[One]:
+            return node.entity(kind, key)
+
+        return SyncRef(self, find)
 
     def whereis(self, name: Name[S]) -> SyncRef[S] | None:
         """Find the process with a registered name. See `Registry.whereis`."""
-        ref = self.run(self.node.registry.whereis(name))
-        return None if ref is None else SyncRef(self, ref)
+        finder = self.node
+        ref = self.run(finder.registry.whereis(name))
+        if ref is None:
+            return None
+
+        async def find(node: Node) -> Ref[S]:
+            if node is not finder:
+                raise RuntimeError("this reference is from before a fork, so nothing was sent: use named()")
+            return ref
+
+        return SyncRef(self, find)
 
     def named(self, name: Name[S]) -> SyncRef[S]:
         """Return a reference that follows the owner of a name. See `Registry.named`."""
-        return SyncRef(self, self.node.named(name))
+
+        async def find(node: Node) -> Ref[S]:
+            return node.named(name)
+
+        return SyncRef(self, find)
 
     def publish(self, group: Topic[R] | GroupName, message: R) -> int:
         """Send a message to the present members of a group. Returns their number. See `Groups.publish_patiently`."""
 
-        async def publish() -> int:
-            await self.node.groups.sync()
-            return await self.node.groups.publish_patiently(group, message)
+        async def publish(node: Node) -> int:
+            await node.groups.sync()
+            return await node.groups.publish_patiently(group, message)
 
-        return self.run(publish())
+        return self._with_node(publish)
 
 
 class Connection:
@@ -219,8 +303,9 @@ class Connection:
 
 
 def connect(
-    cluster: Sequence[str],
+    cluster: Sequence[str] = (),
     *,
+    store: str | None = None,
     cookie: Cookie | None = None,
     tls: TLSArgument = None,
     exports: Sequence[Any] = (),
@@ -228,22 +313,35 @@ def connect(
     preset: Preset | str = Preset.LAN,
     ready_s: float = 30.0,
     tune_gc: bool = True,
+    join_only: bool = True,
 ) -> Connection:
-    """Connect to a cluster, to call its singletons and named processes.
+    """Connect to a cluster, to call its singletons, entities and named processes.
 
-    `cluster` has the names or addresses of some of its nodes. Without a `cookie`, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
+    `store` is the URL of its database; the default is `QUORATE_STORE`. The cluster must exist there, so a mistyped URL
+    is an error. With `join_only=False`, the client founds it, for programs that have no other nodes, such as schedulers.
+    For a cluster of voters, `cluster` has the names or addresses of some of its nodes instead.
+
+    Without a `cookie`, and unless the database has it, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
     `~/.quorate.cookie`. `exports` are the types of messages and results. `preset` is that of the cluster. For
     `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
     are used, if they are set. The certificate must name `client-*@127.0.0.1`, as that of `quorate certs make client` does.
     Members with `Topology.by_role` accept the client only if one of its `roles` is in a pair with one of theirs.
 
-    `async with` gives a `Node`, and `with` a `SyncClient`. The node runs no singletons, and needs no port that others can
-    reach. Entering raises `NoQuorum` after `ready_s` seconds, `CookieMismatch`, `TLSMismatch` and `ConfigError`.
+    `async with` gives a `Node`, and `with` a `SyncClient`. The node runs no loops, jobs or singletons (see `start`), and needs
+    no port that others can reach. Entering raises `NoQuorum` after `ready_s` seconds, `CookieMismatch`, `TLSMismatch` and `ConfigError`.
     """
-    if not cluster or isinstance(cluster, str):
-        raise ConfigError(f"cluster must be a list with the names of some nodes, not {cluster!r}")
+    if store is None and not cluster:
+        store = os.environ.get(STORE_VARIABLE)
+    if isinstance(cluster, str):
+        raise ConfigError("cluster must be a list with the names of some nodes. For a URL, write store=")
+    if not cluster and "://" not in str(store):
+        raise ConfigError(
+            f"connect() needs the URL of the cluster's database, in store= or {STORE_VARIABLE}, "
+            "or a list with the names of some nodes"
+        )
+    _warn_of_loops(exports)
     entropy: Entropy = RealEntropy()
-    secret = cookie or resolve_cookie(cookie_file=None, env=os.environ, entropy=entropy)
+    secret = cookie or (None if store else resolve_cookie(cookie_file=None, env=os.environ, entropy=entropy))
     name = f"client-{entropy.token(6).hex()}@127.0.0.1"
     return Connection(
         lambda: ClientNode(
@@ -251,6 +349,8 @@ def connect(
             cookie=secret,
             tls=tls or resolve_tls(env=os.environ),
             cluster=cluster,
+            store=store,
+            join_only=join_only and not cluster,
             exports=exports,
             roles=roles,
             preset=preset,
@@ -259,3 +359,15 @@ def connect(
         ),
         ready_s,
     )
+
+
+def _warn_of_loops(exports: Sequence[Any]) -> None:
+    if not isinstance(exports, Sequence):
+        return  # the node reports that
+    kinds = map(declared, exports)
+    if loops := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
+        log.warning(
+            "quorate.connect() will not run %s, because a client only makes calls. To run loops and jobs in this "
+            "process, use quorate.start()",
+            ", ".join(loops),
+        )

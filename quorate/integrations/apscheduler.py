@@ -3,7 +3,7 @@
     scheduler = Scheduler("reports")
     scheduler.add_job(send_report, "cron", hour=7, id="daily-report")
 
-    async with quorate.connect(CLUSTER) as node:
+    async with quorate.Node(store=DATABASE_URL, topology="none") as node:
         await scheduler.open(node)
         ...
         await scheduler.close()

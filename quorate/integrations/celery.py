@@ -4,7 +4,8 @@
 
 It reads these settings from the Celery app, or else in capitals from the environment:
 
-* `quorate_cluster`: some nodes of the cluster, as a list or separated by commas. Required.
+* `quorate_store`: the URL of a database. The beats need no other nodes.
+* `quorate_cluster`: in its place, some nodes of a cluster of voters, as a list or separated by commas.
 * `quorate_name`: the name for which the beats compete. The default is `celery-beat/` and the name of the app.
 * `quorate_preset`: that of the cluster. The default is `lan`.
 
@@ -49,18 +50,21 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         """Read the schedule and the settings."""
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
-        cluster = self._setting("quorate_cluster")
-        if not cluster:
+        store = self.app.conf.get("quorate_store")
+        cluster = () if store else self._setting("quorate_cluster") or ()
+        self._store = None if cluster else self._setting("quorate_store")
+        if not cluster and not self._store:
             raise ConfigError(
-                "beat does not know the cluster: set quorate_cluster in the Celery app, or QUORATE_CLUSTER, "
-                "to some of its nodes, such as a@10.0.0.1:9101,b@10.0.0.2:9101"
+                "beat does not know the cluster: set quorate_store in the Celery app, or QUORATE_STORE, to the URL of a "
+                "database. Or set quorate_cluster, or QUORATE_CLUSTER, to some nodes, such as a@10.0.0.1:9101,b@10.0.0.2:9101"
             )
         self._nodes = [one.strip() for one in cluster.split(",")] if isinstance(cluster, str) else cluster
 
     def _connect(self) -> None:
         """Not in `__init__`: until that has returned, beat's signal handler would create a second scheduler to close it."""
         self._connected = True
-        connection = connect(self._nodes, preset=self._setting("quorate_preset") or "lan")
+        preset = self._setting("quorate_preset") or "lan"
+        connection = connect(self._nodes, store=self._store, preset=preset, join_only=False)
         self._client = self._stack.enter_context(connection)
         self._client.run(self._begin())
         self._stack.callback(lambda: self._client.run(self._end()))

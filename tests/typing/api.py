@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, assert_type
 
-from quorate import Name, Node, Singleton, SyncClient, Topic, Topology
+from quorate import Name, Node, Singleton, SyncClient, Topic, Topology, asgi, start
 from quorate.consensus import KeyValue
 from quorate.core import (
     STATE_TIMEOUT,
@@ -305,3 +305,10 @@ async def names_and_groups(node: Node, counter: Ref[Counter]) -> None:
     async with node.groups.subscribe(topic) as numbers:
         assert_type(await anext(numbers), int)
     node.groups.publish(topic, "one")  # type: ignore[misc]
+
+
+def without_a_loop() -> None:
+    cluster = start(exports=[Balance], store="sqlite://quorate.db")
+    assert_type(cluster.entity(Balance, "ada").call(Balance.slowly, 1), str)
+    start(stor="sqlite://quorate.db")  # type: ignore[call-arg]
+    asgi.lifespan(store=5)  # type: ignore[arg-type]

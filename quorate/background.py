@@ -1,0 +1,325 @@
+"""A node in a thread of its own, for programs without an event loop: Django, Flask, Celery and scripts.
+
+    cluster = quorate.start(exports=[poll, Cart], store="sqlite://quorate.db")
+    cluster.entity(Cart, "ada").call(Cart.add, "tea")
+
+A `NodeThread` is one node in one process. A `BackgroundNode` survives forks: it has a `NodeThread` for each process that uses it.
+"""
+
+import asyncio
+import concurrent.futures.thread  # noqa: F401 -- see `_before_exit`
+import encodings.idna  # noqa: F401 -- if the node's thread imported it during a fork, the child would wait for ever
+import logging
+import os
+import signal
+import threading
+from collections.abc import Callable
+from typing import Self, Unpack, cast
+
+from quorate.consensus import NoQuorum
+from quorate.core import ConfigError
+from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.program import may_start_node
+
+from . import launchers
+from .client import ClientNode, LoopThread, SyncClient
+from .monitoring.health import Health
+from .node import Node
+from .node_options import NodeOptions, checked_options, require_seconds, warn_if_alone
+
+log = logging.getLogger("quorate.node")
+
+OPEN_S = 60.0  # how long a call waits for the node to open
+CLOSE_S = 30.0  # how long a stop waits beyond the drain, so that a blocked event loop cannot keep the process
+_OF_OWNERS = ("voters", "data_dir", "role", "states", "applications", "watchdog")
+
+
+class NodeThread:
+    """Opens a node on an event loop of its own, and closes it when it fails or is stopped."""
+
+    def __init__(self, node: Node, drain_s: float) -> None:
+        self.node = node
+        self.failure: Exception | None = None
+        self.opened = threading.Event()  # also if that has failed
+        self.closed = threading.Event()
+        self._drain_s = drain_s
+        self._stop = asyncio.Event()
+        self._stopping = threading.RLock()
+        self._stopped = False
+        self.loop = LoopThread("quorate node")
+        self._life = self.loop.submit(self._live())
+
+    def stop(self) -> None:
+        """Drain and close the node, and end the thread. Any other thread may call this, any number of times."""
+        self.loop.require_other_thread()
+        with self._stopping:
+            if self._stopped:
+                return
+            self._stopped = True
+            self.loop.submit(self._ask_to_stop())
+            if self.closed.wait(min(self._drain_s + CLOSE_S, threading.TIMEOUT_MAX)):
+                self.loop.end()
+            else:
+                log.error(
+                    "%s has not stopped in time; its event loop may be blocked. Others take over when its session has expired",
+                    self.node.name,
+                )
+
+    async def _ask_to_stop(self) -> None:
+        self._stop.set()
+
+    async def _live(self) -> None:
+        serving = asyncio.create_task(self._serve())
+        serving.add_done_callback(lambda _: self._stop.set())
+        try:
+            await self._stop.wait()
+            serving.cancel()
+            await asyncio.wait([serving])
+            if self.opened.is_set():
+                await self._close()
+        except Exception:
+            log.exception("%s has not stopped cleanly", self.node.name)
+        finally:
+            self.opened.set()
+            self.closed.set()
+
+    async def _serve(self) -> None:
+        try:
+            await self.node.open()
+            warn_if_alone(self.node)
+            self.opened.set()
+            raise await self.node.failed()
+        except Exception as error:
+            self.failure = error
+            log.exception(
+                "the node of quorate.start() has failed, so this process runs no loops, jobs or singletons, and cannot "
+                "call any, until it is restarted"
+            )
+
+    async def _close(self) -> None:
+        try:
+            if self.failure is None and self.node.listed:
+                await self.node.drain(self._drain_s)
+        finally:
+            await self.node.close()
+
+
+class BackgroundNode(SyncClient):
+    """What `start` returns. Any thread may use it, except the node's own, on which `async def` loops and methods run.
+
+    It stays usable after a fork, and so do its references. A process that owns nothing connects at its first call. After
+    `stop`, or if the node has failed, calls raise `RuntimeError`. As a context manager, it stops at the end of the block.
+    """
+
+    def __init__(self, options: NodeOptions, drain_s: float, *, in_job: bool = False) -> None:
+        self._in_job = (
+            in_job  # the child process of a blocking job, which has to get past the import of its module
+        )
+        self._options = options
+        self._drain_s = drain_s
+        # By process id. A child keeps those of its parent, because their finalizers would act on the parent's event loop.
+        self._threads: dict[int, NodeThread] = {}
+        self._reset_lock()
+        self._stopped = False
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._reset_lock)
+        _before_exit(self._exit)
+
+    @property
+    def owns(self) -> bool:
+        """Whether loops, jobs and singletons may run in this process."""
+        thread = self._threads.get(os.getpid())
+        return thread is not None and thread.node.listed and not thread.closed.is_set()
+
+    def ready(self, *, timeout_s: float = 60.0) -> None:
+        """Wait until the node has joined its cluster. Raises what `Node.open` and `Node.ready` raise."""
+        thread = self._opened(timeout_s)
+        if thread.failure is not None:
+            raise thread.failure
+        thread.loop.run(thread.node.ready(timeout_s=timeout_s))
+
+    def health(self) -> Health:
+        """Say whether the node works. See `Node.health`."""
+        if self._stopped:
+            return Health(live=True, ready=False, why="the node is stopped")
+        thread = self._here()
+        if thread.failure is not None:
+            return Health(live=False, ready=False, why=str(thread.failure))
+
+        async def health() -> Health:
+            return thread.node.health()
+
+        return thread.loop.run(health())
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until the node has stopped, and return False after `timeout_s` seconds. If it has failed, raise the error."""
+        if self._in_job or (self._stopped and os.getpid() not in self._threads):
+            return True
+        thread = self._here()
+        thread.loop.require_other_thread()
+        closed = thread.closed.wait(timeout_s)
+        if thread.failure is not None:
+            raise thread.failure
+        return closed
+
+    def stop(self) -> None:
+        """Hand over what runs in this process, and close its node. This also happens at exit."""
+        with self._lock:
+            thread = self._threads.get(os.getpid())
+            if thread is not None:
+                thread.loop.require_other_thread()
+            self._stopped = True
+        if thread is not None:
+            thread.stop()
+        if isinstance(handler := signal.getsignal(signal.SIGTERM), _Termination):
+            handler.forget(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def _own(self) -> None:
+        """Start the node that owns, in place of one that has only called so far."""
+        with self._lock:
+            caller = self._threads.get(os.getpid())
+            if self._stopped or (caller is not None and caller.node.listed):
+                return
+            _Termination.include(self)
+            self._threads[os.getpid()] = NodeThread(Node(**self._options), self._drain_s)
+        if caller is not None:
+            caller.stop()
+
+    def _here(self) -> NodeThread:
+        with self._lock:
+            if os.getpid() not in self._threads:
+                if self._stopped:
+                    raise RuntimeError("this node is stopped, so nothing was sent")
+                self._threads[os.getpid()] = NodeThread(_caller(self._options), self._drain_s)
+            return self._threads[os.getpid()]
+
+    def _opened(self, timeout_s: float) -> NodeThread:
+        thread = self._here()
+        if not thread.opened.wait(min(timeout_s, threading.TIMEOUT_MAX)):
+            raise NoQuorum(f"{thread.node.name} is still starting after {timeout_s:g} s, so nothing was sent")
+        return thread
+
+    def _running(self) -> tuple[Node, LoopThread]:
+        thread = self._opened(OPEN_S)
+        if (failure := thread.failure) is not None:
+            raise RuntimeError(f"this node has failed, so nothing was sent: {failure}") from failure
+        if thread.closed.is_set():
+            raise RuntimeError("this node is stopped, so nothing was sent")
+        return thread.node, thread.loop
+
+    def _reset_lock(self) -> None:
+        self._lock = threading.RLock()
+
+    def _exit(self) -> None:
+        try:
+            self.stop()
+        except (KeyboardInterrupt, SystemExit):  # raised here, it would skip the exit hooks of thread pools
+            log.warning("the handover was interrupted; others take over when this node's session has expired")
+
+
+class _Termination:
+    """Stands in for the default action of SIGTERM, which runs no exit hooks: stops the nodes, and then takes that action.
+
+    A handler of the program is never replaced. It decides when the process exits, and requests may need the node until then.
+    """
+
+    def __init__(self) -> None:
+        self._nodes: list[BackgroundNode] = []
+
+    @classmethod
+    def include(cls, node: BackgroundNode) -> None:
+        if _in_main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+            FORK_GUARD.install()  # a forked child must not inherit the handler
+            signal.signal(signal.SIGTERM, cls())
+        if isinstance(handler := signal.getsignal(signal.SIGTERM), cls):
+            handler._nodes.append(node)
+
+    def forget(self, node: BackgroundNode) -> None:
+        self._nodes = [other for other in self._nodes if other is not node]
+        if not self._nodes and _in_main_thread():
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    def __call__(self, *_: object) -> None:
+        if signal.getsignal(signal.SIGTERM) is not self:
+            return  # a later handler of the program calls the one before it
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        # The interrupted code may hold a lock that the nodes need, such as that of a log handler, so it has to continue.
+        threading.Thread(target=self._end, name="quorate stop").start()
+
+    def _end(self) -> None:
+        try:
+            for node in self._nodes:
+                node.stop()
+        finally:
+            signal.raise_signal(signal.SIGTERM)
+            os._exit(128 + signal.SIGTERM)  # the first process of a container has no default actions
+
+
+def _in_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _before_exit(hook: Callable[[], None]) -> None:
+    """Call `hook` when the main thread ends. `atexit` is too late, because thread pools refuse work by then.
+
+    They register in the same way when their module is imported, and the last hook runs first.
+    """
+    threading._register_atexit(hook)  # type: ignore[attr-defined]  # it has no public name
+
+
+def _caller(options: NodeOptions) -> Node:
+    """A node that calls into the cluster of these options. It owns nothing, and has neither their port nor their directory."""
+    kept = cast(NodeOptions, {key: value for key, value in options.items() if key not in _OF_OWNERS})
+    kept["weight"] = 0
+    name, voters = options.get("name"), options.get("voters", ())
+    if name is not None:
+        app_and_host, _, port = name.rpartition(":")
+        kept["name"] = app_and_host if port.isdigit() else name
+        if options.get("store") in (None, "raft", "pysyncobj"):
+            known = [*options.get("cluster", ()), *(() if isinstance(voters, int) else voters)]
+            kept["cluster"] = [*dict.fromkeys([*known, name] if options.get("data_dir") else known)]
+    node = ClientNode(**kept)
+    if node.alone or options.get("store") == "memory":
+        raise ConfigError(
+            "this process runs no singletons, and cannot reach a store in the memory of another one, so nothing was sent. "
+            'Pass a database to quorate.start(), such as store="sqlite://quorate.db"'
+        )
+    return node
+
+
+def start(
+    *, owns: bool | None = None, drain_s: float = 10.0, **options: Unpack[NodeOptions]
+) -> BackgroundNode:
+    """Run a node in a thread of its own, and return immediately, also while the store is away.
+
+        cluster = quorate.start(exports=[poll, report, Cart], store=os.environ["DATABASE_URL"])
+
+    `options` are the arguments of `Node`. Invalid ones raise what `Node` raises.
+    Later failures are logged, and raised by `ready` and `wait` of the result.
+
+    When the main thread ends, the node hands over what it runs, for at most `drain_s` seconds. If the program has no handler
+    for SIGTERM, that signal does the same before it ends the process. A script that only runs jobs calls `wait()`.
+
+    `owns` says whether loops, jobs and singletons may run in this process. By default they may, unless the application is
+    being loaded by gunicorn's master, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
+    Of forked processes, only gunicorn's workers own. Every process can make calls.
+    """
+    require_seconds("drain_s", drain_s)
+    if not isinstance(owns, bool | None):
+        raise ConfigError(f"owns must be True, False or None, not {owns!r}")
+    in_job = not may_start_node()
+    node = BackgroundNode(checked_options(options), drain_s, in_job=in_job)
+    if in_job or owns is False:
+        return node
+    launchers.when_serving(node._own)
+    if not owns and (what := launchers.why_no_owner()):
+        log.info("no loops or jobs run in process %d, because it is %s", os.getpid(), what)
+    else:
+        node._own()
+    return node
