@@ -107,6 +107,7 @@ class Reader:
 def reading(page: str, folder: Path) -> Iterator[Reader]:
     """At the end, all commands of the page must have been run, and no program may have printed a traceback."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+    env["no_proxy"] = "127.0.0.1"
     env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
     with (
         (folder / "terminal").open("a") as terminal,

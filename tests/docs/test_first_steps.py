@@ -21,7 +21,9 @@ pytestmark = pytest.mark.long
 @pytest.mark.parametrize("victim", ["loop", "cron", "entity"])
 def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Path, victim: str) -> None:
     page = tmp_path / "page.md"
-    page.write_text(README.read_text().replace("/^loop/", f"/^{victim}/"))
+    page.write_text(
+        README.read_text().replace("/^loop/", f"/^{victim}/").replace("app.log)", "app.log | tee killed)")
+    )
     kinds = {"loop", "cron", "entity"}
 
     def owners(log: str) -> dict[str, str]:
@@ -29,16 +31,18 @@ def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Pat
         return dict(re.findall(r"^(\w+) .* in process (\d+)$", log, re.MULTILINE))
 
     with reading(str(page), tmp_path) as reader:
-        reader.type("python app.py")
+        reader.type("uvicorn app:app --workers 4")
+        reader.wait(lambda: reader.read("terminal").count("startup complete") >= 4)
         reader.look("tail", lambda out: set(owners(out)) == kinds and " counts 1 " not in out)
-        dead = owners(reader.read("app.log"))[victim]
         reader.type("kill -9")
+        dead = reader.read("killed").strip()
         reader.look("tail", lambda out: set(owners(out)) == kinds and dead not in owners(out).values())
         counts = [int(count) for count in re.findall(r"counts (\d+)", reader.read("app.log"))]
         assert counts == sorted(counts) and set(counts) == set(range(1, counts[-1] + 1))
         assert len(counts) - counts[-1] <= 1, "only a count that was not yet saved may be repeated"
-        reader.type("kill %1")
-        assert "Traceback" not in reader.read("nodes.log")
+        times = re.findall(r"cron job for (\S+)", reader.read("app.log"))
+        assert len(times) <= 2 * len(set(times)), "four workers do not each run the job"
+        reader.type("kill $web")
 
 
 class Terminals:

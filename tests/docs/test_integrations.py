@@ -17,7 +17,6 @@ def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tm
         def sent(log: str) -> list[str]:
             return [line.split(": ")[0] for line in reader.read(log).splitlines() if "Sending" in line]
 
-        reader.type("quorate node")
         reader.type("python reports.py")
         reader.wait(lambda: len({line.split()[-1] for line in reader.read("reports.log").splitlines()}) == 2)
         reader.look("cat", lambda out: out.count("report") >= 3)

@@ -22,9 +22,7 @@ def recipe(heading: str, folder: Path) -> Iterator[Reader]:
     page = folder / "page.md"
     page.write_text(set_up + section + end)
     with reading(str(page), folder) as reader:
-        reader.type("quorate node")
         yield reader
-        reader.type("kill $store")
 
 
 def column(text: str, number: int) -> list[str]:
@@ -90,6 +88,7 @@ def test_no_bot_is_refused_in_a_deploy_or_after_a_kill(tmp_path: Path) -> None:
 def test_turns_do_not_fork_and_only_the_interrupted_step_is_repeated(tmp_path: Path) -> None:
     with recipe("One owner", tmp_path) as reader:
         reader.type("python agent.py")
+        reader.wait(lambda: reader.read("terminal").count("ready") >= 2)
         answers = re.findall(r"after turn\d: (.*)", reader.type("ask.py trip turn2"))
         first, second = sorted(answers, key=len)
         assert second in ("flight booked, car booked", "car booked, flight booked") and second.startswith(
