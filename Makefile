@@ -74,9 +74,10 @@ evidence: $(READY) ## the table of docs/evidence.md, in six minutes; run it on a
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks.evidence
 
-sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change; SEEDS=1..1000 for more
+sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change, and on a database; SEEDS=1..1000 for more
 	@for workload in $(WORKLOADS); do \
 	  $(BIN)/quorate jepsen sim --workload $$workload --seeds $(SEEDS) --shrink --report build/sim/$$workload || exit $$?; \
+	  $(BIN)/quorate jepsen sim --workload $$workload --store sql --seeds $(SEEDS) --shrink --report build/sim/$$workload-sql || exit $$?; \
 	  for voters in 3 5 7; do \
 	    $(BIN)/quorate jepsen sim --workload $$workload --nodes $$((voters + 3)) --members 1 --spares 2 --seeds $(SEEDS) \
 	      --shrink --report build/sim/$$workload-$$voters || exit $$?; \
@@ -109,6 +110,7 @@ etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its member
 
 planted: $(READY) ## bugs planted in the library, one by one: the simulation finds each, or this fails
 	@$(BIN)/python -m tests.planted --write
+	@$(BIN)/python -m pytest -q tests/planted/test_guard.py
 
 mutants: $(READY) ## deliberate bugs in Raft, processes and the registry, one by one; the tests catch each, or this fails
 	@$(BIN)/python -m tests.mutants

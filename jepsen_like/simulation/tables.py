@@ -38,6 +38,7 @@ class Tables:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        self._founded_s = clock.monotonic()
         self.server = 1
         self.head: Head | None = None
         self.log: dict[int, Row] = {}
@@ -61,7 +62,7 @@ class Tables:
                     table[key] = before
                 elif isinstance(added := table.pop(key), Row):
                     lost.append(added)
-        return to_s, tuple(reversed(lost))
+        return max(to_s, self._founded_s), tuple(reversed(lost))
 
     def is_current(self, era: int) -> bool:
         head = self._founded()
@@ -70,6 +71,7 @@ class Tables:
     def open(self, proposed: Identity | None) -> Identity:
         if self.head is None and proposed is not None:
             self.head = Head(proposed, self._clock_us(), self.server, 1, NO_SNAPSHOT)
+            self._founded_s = self._clock.monotonic()
             self.log[1] = Row(1, self.head.era, 0, b"")
         return self._founded().identity
 

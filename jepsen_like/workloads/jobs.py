@@ -5,9 +5,9 @@ What must hold in addition: a job with `missed="all"` runs to its end at least o
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from quorate.core import Ref, reentrant
 from quorate.jepsen_like.history import History, Op
@@ -96,46 +96,55 @@ class JobsWorkload(SingletonsWorkload):
         return [*verdicts, check_jobs(context.history)], windows
 
 
+class _Run(NamedTuple):
+    """The note of a run, whose value is its time, and the first effect of its owner. The job's record is written between them."""
+
+    owned: Op
+    noted: Op
+
+
 def check_jobs(history: History) -> Verdict:
     """Check that no time of a job was left out or repeated, unless the database has lost the record that prevents it."""
-    losses = lost_ends(history)
+    losses, jobs = lost_ends(history), _runs_by_job(history)
     problems: list[str] = []
     excused: list[str] = []
-    owned: dict[tuple[str | None, int], Op] = {}  # the first effect under each fence
-    began: dict[str | None, Op] = {}  # the same, of each ledger's present owner
-    last: dict[tuple[str | None, int], tuple[Op, Op]] = {}  # by ledger and time: `began`, and the run
-    for op in history:
-        if op.f == "effect":
-            began[op.key] = owned.setdefault((op.key, op.value["fence"]), op)
-        elif op.f == "at most once":
-            if (earlier := last.get((op.key, op.value))) is not None:
-                if any(loss.overlaps(*earlier) and loss.note.index < op.index for loss in losses):
-                    excused.append(f"a second run for {op.value} in {op.key}")
-                else:
-                    problems.append(
-                        f"{op.key}: the job that may not be repeated began again for the time {op.value}"
-                    )
-            last[op.key, op.value] = began.get(op.key, op), op
-    ended = history.notes("at least once")
-    for key in dict.fromkeys(op.key for op in ended):
-        runs = [op for op in ended if op.key == key]
-        first = _first_kept(runs, losses)
-        times = {op.value for op in runs}
-        for at in sorted(set(range(runs[0].value, max(times), PERIOD_S)) - times):
-            if at < first.value:
-                excused.append(f"no run for {at} in {key}")
-            else:
-                problems.append(f"{key}: the job has left out the time {at}")
-    total = len(ended) + len(history.notes("at most once"))
+    for (job, key), runs in jobs.items():
+        for text, lost in (_repeated if job == "at most once" else _left_out)(runs, losses):
+            (excused if lost else problems).append(f"{key}: {text}")
+    total = sum(map(len, jobs.values()))
     summary = f"{total:,} runs of jobs, none left out or repeated against its settings"
     return judge("jobs", problems, total, summary + excusing(losses, excused))
 
 
-def _first_kept(runs: Sequence[Op], losses: Sequence[LostEnd]) -> Op:
-    """Return the run with which a job began for good. If the database loses all its records, it begins anew."""
+def _runs_by_job(history: History) -> dict[tuple[str, str | None], list[_Run]]:
+    jobs: dict[tuple[str, str | None], list[_Run]] = {}
+    first: dict[tuple[str | None, int], Op] = {}  # by ledger and fence
+    owned: dict[str | None, Op] = {}
+    for op in history:
+        if op.f == "effect":
+            owned[op.key] = first.setdefault((op.key, op.value["fence"]), op)
+        elif op.f.endswith(" once"):
+            jobs.setdefault((op.f, op.key), []).append(_Run(owned.get(op.key, op), op))
+    return jobs
+
+
+def _repeated(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple[str, bool]]:
+    """Yield each repetition, and whether the record of the run before it may be lost."""
+    last: dict[int, _Run] = {}
+    for run in runs:
+        at = run.noted.value
+        if at in last:
+            lost = any(loss.overlaps(*last[at]) and loss.note.index < run.owned.index for loss in losses)
+            yield f"the job that may not be repeated began again for the time {at}", lost
+        last[at] = run
+
+
+def _left_out(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple[str, bool]]:
+    """Yield each missing time, and whether the job began anew after it, because even its first record may be lost."""
     first = runs[0]
     for loss in losses:
-        until_s = loss.note.time_s + 2 * WORK_S  # a run that has begun can end after the failover
-        if loss.since_s <= first.time_s <= until_s:
-            first = next((op for op in runs if op.time_s > until_s), first)
-    return first
+        if loss.overlaps(*first):
+            first = next((run for run in runs if loss.note.index < run.owned.index), first)
+    times = {run.noted.value for run in runs}
+    for at in sorted(set(range(runs[0].noted.value, max(times), PERIOD_S)) - times):
+        yield f"the job has left out the time {at}", at < first.noted.value

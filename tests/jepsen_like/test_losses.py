@@ -74,7 +74,7 @@ def test_only_an_effect_of_the_lost_time_may_be_missing() -> None:
         ("fence:1 most:5 [ ] fence:2 most:5", "invalid"),
         ("fence:1 [ most:5 most:5 ]", "invalid"),
         ("fence:1 [ ] fence:2 most:5 most:5", "invalid"),
-        ("[ least:1 ] least:5 least:6", "valid"),
+        ("[ fence:1 least:1 ] least:2 fence:2 least:5 least:6", "valid"),
         ("[ least:1 ] least:5 least:7", "invalid"),
         ("least:1 [ least:2 ] least:5", "invalid"),
         ("least:1 least:3", "invalid"),

@@ -54,6 +54,8 @@ def table(found: list[Found]) -> str:
         runs = f"{bug.workload}, {bug.nodes} nodes, {bug.time_s:g} s, faults {bug.faults}"
         if bug.preset != "lan":
             runs += f", preset {bug.preset}"
+        if bug.store != "raft":
+            runs += f", store {bug.store}"
         if bug.workload == ELECTIONS:
             runs = f"elections of the pure Raft core, {bug.nodes} nodes"
         by = "**survives**" if each.seed is None else ", ".join(each.checkers)

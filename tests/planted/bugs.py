@@ -16,7 +16,7 @@ ELECTIONS = "elections"
 class PlantedBug:
     """One bug. The library has it while the context manager that `plant()` returns is active.
 
-    `workload`, `faults`, `nodes`, `time_s`, `rate`, `preset` and `snapshot_after_bytes` are those of the runs (`RunSpec`) that have to
+    `workload`, `faults`, `nodes`, `time_s`, `rate`, `preset`, `store` and `snapshot_after_bytes` are those of the runs (`RunSpec`) that have to
     find it. (None: the seed decides.) The workload may also be `ELECTIONS`.
     """
 
@@ -30,6 +30,7 @@ class PlantedBug:
     rate: float = 20.0
     preset: str = "lan"
     snapshot_after_bytes: int | None = None
+    store: str = "raft"
 
 
 _ALL = (
@@ -280,6 +281,22 @@ _ALL = (
         "monitors are forgotten when a link is lost",
         process.lost_down,
         "messages",
+    ),
+    PlantedBug(
+        "era-not-checked",
+        "the statements of the simulated database do not check that the server is still the one that began the era",
+        store.era_not_checked,
+        "registry",
+        faults="database-failover,kill-all",
+        store="sql",
+    ),
+    PlantedBug(
+        "era-opened-without-the-wait",
+        "after a change of the database's server, nodes do not wait for the earlier sessions to run out",
+        store.era_opened_without_the_wait,
+        "singletons",
+        faults="database-restart-cut,database-failover-cut",
+        store="sql",
     ),
 )
 

@@ -44,6 +44,7 @@ def spec_of(bug: PlantedBug, seed: int) -> RunSpec:
         time_s=bug.time_s,
         rate=bug.rate,
         preset=bug.preset,
+        store=bug.store,
         snapshot_after_bytes=bug.snapshot_after_bytes,
     )
 

@@ -19,6 +19,7 @@ from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import Confirmed, Gone, Keepalive, Renew
 from quorate.consensus.engines.raft.leader_service import LeaderService
 from quorate.consensus.engines.raft.replica import Replica
+from quorate.consensus.engines.sql.eras import Eras, Step
 from quorate.consensus.raft import core as core_module
 from quorate.consensus.raft import leader as leader_module
 from quorate.consensus.raft.journal import Journal
@@ -32,6 +33,7 @@ from quorate.consensus.state.session_state import Remembered, SessionState
 from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.consensus.storage.datadir import DataDir
 from quorate.consensus.storage.records import _TAIL, HEAD_BYTES, MAGIC, Framing, Kind, Record
+from quorate.jepsen_like.simulation.tables import Tables
 
 Planted = AbstractContextManager[Any]
 
@@ -235,3 +237,26 @@ def keepalive_without_quorum() -> Planted:
             reply(Gone(question.id, question.session))
 
     return patch.object(LeaderService, "_renew", keepalive)
+
+
+# -- the store in a database -----------------------------------------------------------------------------------
+
+
+def era_not_checked() -> Planted:
+    """The statements compare the era's number, but not its server. They run in the database, here the simulated one."""
+
+    def is_current(self: Tables, era: int) -> bool:
+        return self.head is not None and self.head.era == era
+
+    return patch.object(Tables, "is_current", is_current)
+
+
+def era_opened_without_the_wait() -> Planted:
+    """The first row of an era does not wait for the sessions of the last one."""
+    step = Eras.step
+
+    def hasty(self: Eras, *args: Any, **kwargs: Any) -> Step:
+        decided = step(self, *args, **kwargs)
+        return Step.OPEN if decided is Step.WAIT else decided
+
+    return patch.object(Eras, "step", hasty)

@@ -8,7 +8,7 @@ from .__main__ import TABLE, main, table
 from .bugs import BUGS
 from .campaign import Found, search
 
-SEEDS = range(1, 41)  # the first or second finds them, as the harness is now
+SEEDS = range(1, 41)  # one of the first few finds them, as the harness is now
 QUICK = (
     "any-term-believed",
     "acknowledged-before-replication",
@@ -16,6 +16,8 @@ QUICK = (
     "handoff-loses-state",
     "reordered-after-reconnect",
     "lost-down",
+    "era-not-checked",
+    "era-opened-without-the-wait",
 )
 
 

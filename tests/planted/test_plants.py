@@ -5,13 +5,23 @@ So a change of the library that leaves a planted bug without effect is noticed h
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from quorate.consensus import Delete, NoQuorum, OutcomeUnknown, Put, RaftStore, Session, SessionInfo
+from quorate.consensus import (
+    Delete,
+    NoQuorum,
+    OutcomeUnknown,
+    Put,
+    RaftStore,
+    Session,
+    SessionInfo,
+    StoreError,
+)
 from quorate.consensus.engines.client.protocol import Keepalive
 from quorate.consensus.engines.raft.leader_service import LeaderService
 from quorate.consensus.engines.raft.replica import Replica
@@ -506,6 +516,19 @@ def a_job_waits_for_its_state():
     return state._written.await_count == 1
 
 
+def a_new_server_takes_no_write_for_a_while():
+    async def main():
+        async with Simulation(nodes=1, store="sql") as sim:
+            await sim.run_for(1)
+            last = sim.database.tables.head.last
+            sim.database.restart()
+            with suppress(StoreError):
+                await sim.start("n1", sim.node("n1").store.txn([], [Put(b"k", b"")], timeout_s=1.0))
+            return sim.database.tables.head.last == last
+
+    return simulate(main)
+
+
 RIGHT: dict[str, Callable[[], bool]] = {
     "no-hand-over-erases": keeps_the_contract("singleton", Checkpoints, struck_by(contract.move), 0.0),
     "half-a-message-is-kept": keeps_the_contract("entity", HandsOver, struck_by(contract.cut), 45.0),
@@ -544,6 +567,8 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "reordered-after-reconnect": what_is_sent_without_a_link_is_lost,
     "late-reply-delivered": two_calls_have_two_numbers,
     "lost-down": the_loss_of_a_link_is_told_to_monitors,
+    "era-not-checked": a_new_server_takes_no_write_for_a_while,
+    "era-opened-without-the-wait": a_new_server_takes_no_write_for_a_while,
 }
 
 
