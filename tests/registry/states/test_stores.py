@@ -4,13 +4,13 @@ import asyncio
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
 
-from quorate import ConfigError, Fence, Name, Node, StaleFence, StateStore
+from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore
 from quorate.registry import state_store
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.coordination import CoordinationStates
@@ -21,22 +21,30 @@ from tests.support import run
 from .support import states_of, voter
 from .test_durable import Job, Jobs
 
+KINDS = ["coordination", "voters", "sqlite", "redis", "postgres"]
 
-@pytest.fixture(scope="module", params=["coordination", "voters", "sqlite", "redis", "postgres"])
-def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
+
+@contextmanager
+def new_store(kind: str) -> Iterator[str | None]:
     with servers.folder() as folder:
-        if request.param == "coordination":
+        if kind == "coordination":
             yield None
-        elif request.param == "voters":
+        elif kind == "voters":
             yield "voters"
-        elif request.param == "sqlite":
+        elif kind == "sqlite":
             yield f"sqlite://{folder}/states.db"
-        elif request.param == "redis":
+        elif kind == "redis":
             with servers.redis(folder, free_port()) as url:
                 yield url
         else:
             with servers.postgres(folder) as url:
                 yield url
+
+
+@pytest.fixture(scope="module", params=KINDS)
+def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
+    with new_store(request.param) as found:
+        yield found
 
 
 @asynccontextmanager
@@ -123,8 +131,9 @@ def test_of_concurrent_writes_the_highest_fence_stays_with_all_its_parts(address
     run(main())
 
 
-def test_a_real_node_finds_its_state_after_a_restart(address: str | None, tmp_path: Path) -> None:
-    async def main() -> None:
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_real_node_finds_its_state_after_a_restart(kind: str, tmp_path: Path) -> None:
+    async def main(address: str | None) -> None:
         name, data_dir = f"a@127.0.0.1:{free_port()}", tmp_path if address in (None, "voters") else None
         for count in (1, 2):
             node = Node(
@@ -133,16 +142,19 @@ def test_a_real_node_finds_its_state_after_a_restart(address: str | None, tmp_pa
                 data_dir=data_dir,
                 states=address,
                 exports=[Jobs],
-                preset="local" if address == "voters" else "lan",
+                preset="lan" if data_dir else "wan",  # long leases, unless the start must wait for them
+                processes=ProcessConfig(call_timeout_s=60),
                 tune_gc=False,
             )
             async with node:
-                await node.ready()
+                await node.ready(timeout_s=60)
                 for ref in (node.entity(Jobs, "x"), await node.singleton(Name(Jobs, "x"))):
                     assert await ref.call(Jobs.add, count) == count
                     assert (await ref.call(Jobs.read))["jobs"][1] == Job("1")
 
-    run(main())
+    # In a database with the fences of other tests, the node would first wait to see whether their owners still write.
+    with new_store(kind) as address:
+        run(main(address))
 
 
 @pytest.mark.parametrize("states", ["", "sqlite://", "mysql://secret@db", "redis://:secret@db:port", 7])
