@@ -13,7 +13,7 @@ from .node_config import NodeConfig
 
 log = logging.getLogger("quorate.node")
 
-LOOK_UP_S = 10.0  # for the address of this machine
+LOOK_UP_S = 5.0  # for the address of this machine
 _RANDOM_BYTES = 6
 _APP_LIMIT = 50  # characters of a given name that leave room for a suffix
 

@@ -78,11 +78,12 @@ class Custody:
     def may_begin_with(self, offer: ParkedStateOffer, missing: Missing, history: History) -> bool:
         """Whether an unused owner can take this state over. Otherwise even that one has to merge it.
 
-        It replaces the checkpoint only if it was based on exactly that one, and has no half of a message. Also, a later state that is
-        still missing may contain a part of this one, which would then count twice. A class without `reconcile` counts nothing twice.
+        It replaces the checkpoint only if it was based on that one, or on a later one that a database has lost, and has no half of a
+        message. Also, a later state that is still missing may contain a part of this one, which would then count twice.
+        A class without `reconcile` counts nothing twice.
         """
         blank = not self.parks and offer.state == self.none  # left by an earlier version, and no deletion
-        if offer.interrupted or offer.revision != missing.base or blank:
+        if offer.interrupted or offer.revision < missing.base or blank:
             return False
         shared = [fence for fence in offer.holds if fence in missing.before]
         later = any(one.fence > offer.fence for one in history.missing)
@@ -188,7 +189,7 @@ class Custody:
 
 
 def _last_checkpoint(offer: ParkedStateOffer, missing: Missing) -> bytes | None:
-    return offer.checkpoint if missing.base == offer.revision else offer.in_doubt
+    return offer.checkpoint if missing.base <= offer.revision else offer.in_doubt
 
 
 def held_by(found: Found) -> tuple[int, ...]:

@@ -16,6 +16,7 @@ from quorate.consensus import Delete, Put, Store, StoreError, absent
 from quorate.core import ConfigError, ProcessNode, sleep
 from quorate.registry.errors import SingletonConflict
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.eras import Eras
 from quorate.registry.records.keys import (
     HISTORIES,
     IDENTITIES,
@@ -62,11 +63,14 @@ class Identities:
         self._task = task
         self._changed = changed
         self._settled: set[str] = set()  # names that need no further record
+        self._eras = Eras(store)
         self._recording: set[type] = set()
         self._displaced: set[type] = set()  # another class has their identity as its name, which was logged
 
     def offered(self, kinds: Iterable[str]) -> frozenset[str]:
         """Those of these exported names whose classes may run here. For the others, this begins what is missing."""
+        if self._eras.changed():
+            self._settled.clear()
         exports, by_class = self._node.exports, dict[Any, list[str]]()
         for name in sorted(kinds):
             by_class.setdefault(exports.startable(name), []).append(name)

@@ -6,6 +6,7 @@ It is a cache; the store is the authority.
 import logging
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 from typing import Protocol, TypeVar
 
 from quorate.consensus import Event, KeyValue, Store, Watch
@@ -28,6 +29,7 @@ from .timeline import Timeline
 log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
+FORGET_S = 3600.0  # after a node has left: long after its states have expired. Random names never come back
 FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than the restart of a database
 
 
@@ -69,7 +71,7 @@ class Directory:
         self.tally = Tally()
         self.members: dict[str, Member] = {}
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
-        self.left_at: dict[str, float] = {}  # when this node last saw each of them lose its session
+        self.left_at: dict[str, float] = {}  # when this node last saw each of them lose its session, in order
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
         self.known_as_of = float("-inf")  # and all that were made before this time
         self.timeline = Timeline(store, clock, self.wants, self.members)
@@ -138,6 +140,10 @@ class Directory:
 
     def tick(self, now: float) -> None:
         """Called periodically. What the store's copy had reached at the last call has been reported by now."""
+        for node in list(takewhile(lambda node: now - self.left_at[node] > FORGET_S, self.left_at)):
+            del self.left_at[node]
+            if node not in self.members:
+                self.hosts.pop(node, None)
         if self.up_to_date:
             self.known_revision = max(self.known_revision, self._next_known)
             self.known_as_of = max(self.known_as_of, self._next_as_of)
@@ -263,7 +269,7 @@ class Directory:
 
     def _place(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         node = self._read(decode_assignment, item)
-        _set(self.places, name, None if node is None else (node, revision))
+        _set(self.places, name, None if node is None or item is None else (node, item.mod_revision))
         if self._listener is not None:
             self._listener.place_changed(name)
 
@@ -294,6 +300,7 @@ class Directory:
         if now is not None:
             self.hosts[node] = now.host
         else:
+            self.left_at.pop(node, None)
             self.left_at[node] = self._clock.monotonic()
         if self._listener is None:
             return

@@ -12,6 +12,7 @@ from quorate.registry.shards.pacer import while_falling
 from quorate.registry.shards.site import Site
 
 from .host import Host
+from .owner import ShardOwner
 
 log = logging.getLogger("quorate.registry")
 
@@ -60,7 +61,13 @@ async def _until(host: Host, done: Callable[[], bool], limit_s: float | None) ->
 
 def _is_empty(host: Host) -> bool:
     """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""
-    return not (host.shards or host.keeper.given or any(one.inbox.routers for one in host.owners.values()))
+    return not (host.shards or host.keeper.given or any(_forwards(host, one) for one in host.owners.values()))
+
+
+def _forwards(host: Host, owner: ShardOwner) -> bool:
+    """Whether messages may still have to follow a shard. They cannot if the node to which it has moved has left since."""
+    to = owner.moved_to
+    return bool(owner.inbox.routers) and (to is None or to in host.site.directory.members)
 
 
 def _can_hand_over(host: Host) -> bool:

@@ -119,6 +119,7 @@ class ShardOwner:
         "gained",
         "inbox",
         "machine",
+        "moved_to",
         "name",
         "tenure",
         "term",
@@ -132,6 +133,7 @@ class ShardOwner:
         self.tenure: Tenure | None = None  # while the shard runs here, or is about to
         self.gained = 0  # the last fence that this node has had
         self.cannot_move: str | None = None  # why it stays here although it is assigned to another node
+        self.moved_to: str | None = None  # the node, in its last move from here
         self._host = host
         self._site = host.site
         self._wakes_at = float("inf")
@@ -616,7 +618,7 @@ class ShardOwner:
     # -- 6: the messages follow --------------------------------------------------------------------------------
 
     def _depart(self, effect: o.Depart, tenure: Tenure) -> None:
-        target = effect.to.host.node
+        target = self.moved_to = effect.to.host.node
         self.log.debug("the singleton %r has moved to %s with fence %d", self.term, target, effect.to.fence)
         self._report(f"{self._site.node.name} has moved %s to {target}", logging.INFO)
         self.inbox.left(None if self._goes_by_store(effect.to.host) else effect.to, MOVED)

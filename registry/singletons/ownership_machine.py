@@ -251,10 +251,11 @@ class Ownership:
     ) -> list[Effect]:
         """The store said at `revision` where the singleton should be; or what is known about that node has changed.
 
-        A singleton that has failed is not acquired before `rests_until`.
+        A singleton that has failed is not acquired before `rests_until`. If a database has lost the end of its log, an
+        earlier assignment counts again.
         """
         self._rests_until = rests_until
-        if revision < self.where_revision:
+        if where is None and revision < self.where_revision:
             return []
         self.where, self.where_revision = where, revision
         return self._next(now)

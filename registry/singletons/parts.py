@@ -20,6 +20,7 @@ from quorate.registry.objects.singleton import Singleton
 from quorate.registry.placement.controller import Controller
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.eras import Eras
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.router import Router
@@ -75,6 +76,7 @@ class Parts:
         self._due = self._clock.monotonic()  # when the next tick is due
         self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
         self._exported: set[type] = set()  # the classes that `_start_exported` has seen
+        self._eras = Eras(store)
         self._many = MANY
 
     def open(self, get: Get) -> None:
@@ -146,6 +148,7 @@ class Parts:
 
     def members_changed(self) -> None:
         self.controller.members_changed()
+        self.host.changed.set()  # a drain may have no node left to wait for
 
     def _session_changed(self, session: int, opened: bool) -> None:
         if not opened and self.host.shards:
@@ -156,6 +159,8 @@ class Parts:
             self.record.begin(session)
             self.transport.submit(self.directory.listen, self)
         self.transport.submit(self.host.session_changed, session, opened)
+        if self._eras.changed():
+            self._exported.clear()
         if opened:
             self.transport.submit(self.record.write)
 

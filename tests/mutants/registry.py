@@ -307,7 +307,7 @@ MUTANTS = (
     Mutant(
         "a checkpoint in doubt never taken for the base",
         "custody/machine.py",
-        "offer.checkpoint if missing.base == offer.revision else offer.in_doubt",
+        "offer.checkpoint if missing.base <= offer.revision else offer.in_doubt",
         "offer.checkpoint",
         first="custody/test_machine.py::test_each_change_counts_once[a_checkpoint_in_doubt_has_landed]",
     ),
