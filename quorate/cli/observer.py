@@ -11,8 +11,9 @@ from typing import Any
 
 from quorate.consensus import NoQuorum
 from quorate.consensus.engines.sql.copying import Renewals, identity_of
+from quorate.consensus.engines.sql.follower import NEW_ERA
 from quorate.consensus.engines.sql.port import LogDatabase
-from quorate.consensus.engines.sql.store import CLIENT
+from quorate.consensus.engines.sql.store import CLIENT, SqlStore
 from quorate.core import NoProcess, Pid, RealEntropy, sleep, timeout
 from quorate.node import Node
 from quorate.operations import inspection
@@ -21,6 +22,7 @@ from quorate.operations.operations import SHOWN_SINGLETONS
 from .options import Access
 
 READY_S = 90.0  # a new era, and the end of a killed node's session, each take up to one lifetime
+PROBLEM_S = 5.0  # for which a database may refuse the session
 LOOK_S = 0.05
 
 
@@ -48,14 +50,24 @@ class Observer(Node):
         If all nodes were killed, none has ended their sessions, and the store still lists them as owners. This node ends them.
         """
         clock, directory = self.runtime.clock, self.singletons.survey.directory
-        await self.ready(timeout_s=READY_S)
         try:
             async with timeout(clock, READY_S):
+                await self._until_ready()
                 await self._until_sign_of_life()
                 while not directory.up_to_date:
                     await sleep(clock, LOOK_S)
         except TimeoutError:
             raise NoQuorum(f"{self._database.where} could not be read within {READY_S:g} s") from None
+
+    async def _until_ready(self) -> None:
+        store = self.store
+        assert isinstance(store, SqlStore)
+        while not store.session.valid():
+            try:
+                await self.ready(timeout_s=PROBLEM_S)
+            except NoQuorum:
+                if store.problem is not None and str(store.problem) != NEW_ERA:
+                    raise NoQuorum(store.why_no_majority()) from None
 
     async def _until_sign_of_life(self) -> None:
         """Return when a node has renewed its session, or none has one."""

@@ -364,7 +364,12 @@ class Overview:
             }
         moves = await self._moves(cluster, node)
         moves = moves and [move for move in moves if move["from"] == node]
-        return {"node": node, **verdict(cluster, node, moves), "moves": moves}
+        return {
+            "node": node,
+            **verdict(cluster, node, moves),
+            "moves": moves,
+            "unreached": cluster.unreached(node),
+        }
 
     def _shown(self, names: Sequence[str]) -> list[Any]:
         return [self._names.shown(name) for name in names]

@@ -5,28 +5,31 @@ import json
 import re
 import subprocess
 import sys
-from contextlib import asynccontextmanager
-from dataclasses import replace
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 from rich.console import Console
 
 import quorate
+import quorate.asgi
 from quorate.cli import main
 from quorate.cli.connect import chosen_node
 from quorate.cli.dashboard import _overview
 from quorate.cli.failures import DONE, FAILED, UNREACHABLE, USAGE
 from quorate.cli.options import Access
-from quorate.core import ConfigError, real_runtime
+from quorate.consensus import Timing
+from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.core import ConfigError, QuorateError, real_runtime
 from quorate.dashboard import terminal
 from quorate.dashboard.query import VIEWS, Query
 from tests import servers
 from tests.support import run
 
+from .dashboard.test_web import client_of
 from .test_members import COUNTER, Counter
 
 PATIENCE_S = 60.0
-TIMING = replace(quorate.consensus.Timing.local(), session_ttl_s=30.0, request_s=30.0, keepalive_s=0.1)
+TIMING = Timing(session_ttl_s=30.0, request_s=30.0, keepalive_s=0.1)
 OF_OTHER_STORES = re.compile(r"\b(vot(e|er|ers)|quorum|majority|term|client-\w+)\b")
 
 
@@ -186,7 +189,7 @@ def test_the_page_acts_through_the_store(url, caplog):
             running(url, topology="none") as node,
             _overview(real_runtime(), None, Access(store=url), False, PATIENCE_S) as overview,
         ):
-            (row,) = (await overview.read(Query("singletons").checked()))["data"]["rows"]
+            (row,) = (await views(url))["singletons"]["data"]["rows"]
             fields = {
                 "id": row["id"],
                 "node": node.name,
@@ -195,13 +198,43 @@ def test_the_page_acts_through_the_store(url, caplog):
                 "who": "ada",
                 "why": "a test",
             }
-            await overview.act("pause", **fields)
-            await until(lambda: node.singletons.status_of("counter").paused)
+            async with asyncio.timeout(PATIENCE_S):
+                while not node.singletons.status_of("counter").paused:
+                    with suppress(QuorateError):  # on a machine that stalls
+                        await overview.act("pause", **fields)
+                    await asyncio.sleep(0.05)
             with pytest.raises(ConfigError, match="only the node itself"):
                 await overview.act("drain", **fields)
 
     run(main())
     assert "'ada' asks to pause 'counter'" in caplog.text
+
+
+def test_a_node_without_a_port_serves_the_mounted_page(url):
+    async def main():
+        async with running(url, topology="none") as node, asyncio.timeout(PATIENCE_S):
+            page = quorate.asgi.dashboard(node)
+            async with client_of(page) as client:
+                while (await client.get("/view")).json()["source"] != node.name:  # noqa: ASYNC110 -- as a browser does
+                    await asyncio.sleep(0.05)
+            await page._opened[0].aclose()
+
+    run(main())
+
+
+def test_a_database_that_cannot_write_is_reported(url, capsys, monkeypatch):
+    async def found():
+        async with running(url):
+            pass
+
+    async def full(*_):
+        raise DatabaseProblem("the disk is full")
+
+    run(found())
+    monkeypatch.setattr("quorate.consensus.engines.sql.sqlite.SqliteLog.append", full)
+    monkeypatch.setattr("quorate.cli.observer.PROBLEM_S", 0.1)
+    assert main(["status", "--store", url]) == UNREACHABLE
+    assert re.search("the disk is full|no reply", capsys.readouterr().err)
 
 
 def test_the_commands_work_while_no_node_runs(url, typed):

@@ -8,7 +8,7 @@ import pytest
 import quorate
 from quorate.cli import main
 from quorate.cli.failures import DONE, FAILED, INTERRUPTED, USAGE
-from quorate.consensus import Put, Timing
+from quorate.consensus import Put
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
@@ -17,8 +17,6 @@ from tests.support import run
 from .test_database_commands import TIMING, running, until
 from .test_node import names
 from .test_store_copy import incremented
-
-FOUNDING = Timing(request_s=60.0)
 
 
 async def copy(*arguments):
@@ -33,15 +31,14 @@ async def travel(*places):
         is_url = isinstance(place, str)
         if before is not None:
             assert await copy(before, place, *([] if is_url else ["--name", name])) == DONE
-        store = {"store": place, "timing": TIMING} if is_url else {"data_dir": place, "timing": FOUNDING}
-        seen.append(await incremented(name, **store))
+        seen.append(await incremented(name, timing=TIMING, **{"store" if is_url else "data_dir": place}))
     values, fences = map(list, zip(*seen, strict=True))
     assert values == list(range(1, len(places) + 1))
     assert fences == sorted(set(fences))
 
 
-def test_singletons_move_to_sqlite_and_back(tmp_path):
-    run(travel(tmp_path / "old", f"sqlite://{tmp_path}/1.db", f"sqlite://{tmp_path}/2.db", tmp_path / "new"))
+def test_singletons_move_from_sqlite_to_a_directory_and_back(tmp_path):
+    run(travel(f"sqlite://{tmp_path}/1.db", tmp_path / "directory", f"sqlite://{tmp_path}/2.db"))
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
@@ -51,7 +48,6 @@ def test_singletons_move_between_all_engines(tmp_path):
         async with Members(tmp_path / "etcd", 1) as members:
             pg, lite, etcd = f"{postgres}&schema=s", f"sqlite://{tmp_path}/db", f"{members.address}/"
             await travel(
-                tmp_path / "old",
                 f"{pg}1",
                 f"{lite}1",
                 f"{etcd}1",
@@ -59,7 +55,8 @@ def test_singletons_move_between_all_engines(tmp_path):
                 f"{etcd}2",
                 f"{lite}2",
                 f"{pg}3",
-                tmp_path / "new",
+                tmp_path / "directory",
+                f"{pg}4",
             )
 
     with servers.folder() as folder, servers.postgres(folder) as postgres:

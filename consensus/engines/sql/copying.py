@@ -55,10 +55,10 @@ async def read_stopped(database: LogDatabase, clock: Clock) -> StoreMachine:
     await identity_of(database, clock)
     copy, view = await _caught_up(database, clock, LogCopy(clock))
     first, renewals = copy.machine.sessions(), Renewals()
+    # Running nodes cannot sign until they have opened the next era, and the new server may lack their sessions.
+    between_eras = not view.current or view.era != copy.era
     wait_s = max((one.ttl_s for one in first), default=0.0)
-    if (
-        not view.current or view.era != copy.era
-    ):  # running nodes cannot sign until they have opened the next era
+    if between_eras:
         wait_s = 2 * max(wait_s, BUSY_TTL_S)
     until = clock.monotonic() + wait_s
     while True:
@@ -67,7 +67,7 @@ async def read_stopped(database: LogDatabase, clock: Clock) -> StoreMachine:
         sessions = [one for one in copy.machine.sessions() if one.id not in view.dead]
         if running := [*renewals.seen(first, view), *(one.holder for one in sessions if one not in first)]:
             raise ConfigError(f"stop the nodes first: {', '.join(sorted(running))}")
-        if late or not sessions:
+        if late or not (sessions or between_eras):
             return copy.machine
         await sleep(clock, LOOK_S)
 

@@ -146,7 +146,7 @@ function owners(page, changes) {
 function nodes(page, data) {
   const cordon = (row) => {
     const [text, warning] = row.state === "cordoned" ? ["Uncordon", "It gets singletons again."] : ["Cordon", "It keeps its singletons, and gets no others."];
-    return row.state !== "lost" && action(page, text, { action: text.toLowerCase(), node: row.node, confirm: short(page, row.node), warning });
+    return row.state !== "lost" && !row.unreached && action(page, text, { action: text.toLowerCase(), node: row.node, confirm: short(page, row.node), warning });
   };
   const columns = [
     ["Node", (row) => nodeName(page, row.node)],
@@ -334,8 +334,8 @@ function drain(page, data) {
       `section.card.verdict.${data.level}`,
       h("h2", data.verdict),
       h("ul.checks", checks),
-      h("div.actions", action(page, `Drain ${name}`, { action: "drain", node: data.node, confirm: name, warning })),
-      note("This is a dry run. The command is ", h("code", `quorate drain --node ${data.node}`)),
+      !data.unreached && h("div.actions", action(page, `Drain ${name}`, { action: "drain", node: data.node, confirm: name, warning })),
+      note("This is a dry run.", !data.unreached && [" The command is ", h("code", `quorate drain --node ${data.node}`)]),
     ),
     card("What goes where", moves(page, data.moves)),
   ];
