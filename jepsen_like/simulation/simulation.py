@@ -98,7 +98,8 @@ class Simulation:
     With `store="sql"`, the log is in `sim.database`, and no node keeps it. The seed decides the database's latency, whether
     it notifies, and whether the first node has a disk.
 
-    Leaving the block ends the simulation without closing the nodes. Raises `ConfigError` outside of `simulate`.
+    Leaving the block ends the simulation without closing the nodes. Raises `ConfigError` outside of `simulate`, or
+    if a node refuses its settings.
     """
 
     def __init__(
@@ -147,6 +148,7 @@ class Simulation:
         self._own_settings: dict[str, dict[str, Any]] = {name: {} for name in names}
         self._order = order
         self._start = start
+        self._entering = False
         self._isolations: list[Trouble] = []
         self._callbacks: list[Callable[[SimEvent], object]] = []
 
@@ -172,8 +174,10 @@ class Simulation:
         if self._start:
             for name in self.names:
                 self.restart(name)
+            self._entering = True
             for name in self.names:
                 await self.up(name)
+            self._entering = False
         return self
 
     async def __aexit__(
@@ -574,6 +578,10 @@ class Simulation:
         try:
             await boot.node.open()
         except Exception as error:  # noqa: BLE001 -- a program would print it and exit
+            if self._entering and isinstance(error, ConfigError):
+                for future in (one for each in self._machines.values() for one in each.waiting):
+                    if not future.done():
+                        future.set_exception(error)
             self._exit(machine, boot, "refused", error)
             return
         boot.ready = True
