@@ -139,7 +139,7 @@ class Worker:
         return []
 
     def _stopped(self, serving: "asyncio.Task[Exception | None]") -> None:
-        server, ending = self._server, self._child and self._child.ending
+        server, ending = self._server, None if self._child is None else self._child.ending
         log = log_about(self._node, server.name, server.fence)
         error = None if serving.cancelled() or serving.exception() else serving.result()
         if isinstance(error, ChildFailed):
