@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 IN_CHILD = "QUORATE_CHILD"  # in the environment
 SCRIPT = "__mp_main__"  # the name of the main script in a child, ours or one of `multiprocessing`
 MAIN = ("__main__", SCRIPT)
+KNOWN_AS = "__quorate_known_as__"  # in its globals there: the name under which the parent exports its classes
 _STARTS = "__quorate_starts__"  # in the main script's globals: the lines that have started a node
 _DEFINITIONS = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _ASSIGNMENTS = (ast.Assign, ast.AnnAssign)
@@ -67,6 +68,7 @@ class Location(NamedTuple):
     """Where a function is. Of a script, the line `started` has started the node, and `running` is in progress (0: none)."""
 
     module: str
+    known_as: str
     name: str
     file: str
     package: str | None
@@ -76,11 +78,12 @@ class Location(NamedTuple):
     django: bool
 
     @classmethod
-    def of(cls, function: Any, origin: Origin) -> "Location":
+    def of(cls, function: Any, origin: Origin, known_as: str) -> "Location":
         module, script = vars(sys.modules[function.__module__]), _script_frame()
         running = 0 if script is None else script.f_lineno
         return cls(
             function.__module__,
+            known_as,
             function.__qualname__,
             module.get("__file__") or "",
             module.get("__package__"),
@@ -121,6 +124,7 @@ class Location(NamedTuple):
     def _run(self, name: str, *aliases: str) -> ModuleType:
         module = ModuleType(name)
         module.__file__, module.__package__ = self.file, self.package
+        vars(module)[KNOWN_AS] = self.known_as
         sys.modules.update(dict.fromkeys((name, *aliases), module))
         with open(self.file, "rb") as file:
             body = ast.parse(file.read(), self.file).body

@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any, Literal, TypeVar
 
 from quorate.core.errors import ConfigError
+from quorate.core.runtime.program import KNOWN_AS, SCRIPT
 
 from .codec.extensions import OWN_TYPES
 from .message_types import RegisteredType, field_names_of, why_not_whole
@@ -183,10 +184,14 @@ def default_name(thing: object) -> str:
     """
     if isinstance(thing, type) and "_quorate_name" in vars(thing):
         return str(vars(thing)["_quorate_name"])
-    module = getattr(thing, "__module__", "")
-    if module == "__main__":
-        module = name_of_main(sys.modules.get("__main__"))
-    return f"{module}.{getattr(thing, '__qualname__', '')}"
+    return f"{name_of_module(getattr(thing, '__module__', ''))}.{getattr(thing, '__qualname__', '')}"
+
+
+def name_of_module(module: str) -> str:
+    """The first part of a default name. The child process of a blocking function uses the same one as its parent."""
+    if module == SCRIPT:
+        return getattr(sys.modules.get(module), KNOWN_AS, module)
+    return name_of_main(sys.modules.get(module)) if module == "__main__" else module
 
 
 def name_of_main(main: ModuleType | None) -> str:

@@ -18,6 +18,7 @@ from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
 from quorate.core.runtime.interpreter import Interpreter, Parent
 from quorate.core.runtime.program import Location, Origin, attribute, in_child
+from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, encode_name
@@ -87,7 +88,7 @@ class Worker:
         if child is None or not child.running:
             child = self._child = await self._start()
         time = None if at is None else (at.timestamp(), str(at.tzinfo))
-        location = Location.of(self._function, self._origin)
+        location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
         run = Run(location, encode_name(server.name), server.fence, host.last_save().data, time)
         serving = host.children().task(self._serve(child, run))
         try:

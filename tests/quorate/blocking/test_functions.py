@@ -19,6 +19,7 @@ HEAD = """
 """
 
 
+@pytest.mark.long
 def test_a_loop_saves_in_its_finally_block_and_goes_on_from_there(programs: Programs) -> None:
     programs.write(
         script=HEAD
@@ -136,3 +137,19 @@ def test_modules_that_import_each_other_are_found(programs: Programs) -> None:
         script=HEAD + "    import web\n    quorate.run(serve(web.poll))",
     )
     programs.start("script.py").says("has the app")
+
+
+def test_the_classes_of_a_script_have_the_same_names_in_the_child(programs: Programs) -> None:
+    programs.write(
+        script=HEAD
+        + """
+    class Cart(quorate.Durable): ...
+
+    @quorate.only_one("poller")
+    def poll(own):
+        say("known as", quorate.Exports().known_as(Cart))
+
+    quorate.run(serve(poll))
+    """
+    )
+    assert programs.start("script.py").says(r"known as (\S+)\n")[1] == "script.Cart"
