@@ -33,8 +33,8 @@ from .names.registry import Page, Registered, Registry
 from .namespace import Namespace
 from .objects.blocking import Own
 from .objects.durable import Durable
+from .objects.jobs import cron, every
 from .objects.only_one import only_one
-from .objects.schedule import cron, every
 from .objects.singleton import Parked, Singleton, factory
 from .objects.stored_state import StoredState, Table
 from .objects.versions import Versioned

@@ -8,7 +8,7 @@ from quorate.registry.records.keys import encode_name
 
 from .blocking import Own
 from .functions import loop_class
-from .schedule import require_plain
+from .jobs import require_plain
 from .singleton import Singleton
 
 

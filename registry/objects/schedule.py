@@ -1,4 +1,4 @@
-"""Jobs that run at certain times: `@every(30)` and `@cron("0 3 * * *")`.
+"""Runs jobs at their times. `jobs.py` declares them.
 
 Each singleton runs its jobs in tasks beside its handlers, and never the same job twice at a time. The store remembers which of them
 have run, so the next owner goes on from there.
@@ -8,27 +8,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, partial
+from functools import partial
 from inspect import (
     BoundArguments,
-    Parameter,
-    isasyncgenfunction,
     iscoroutinefunction,
-    isgeneratorfunction,
     signature,
 )
 from math import floor
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 from zoneinfo import ZoneInfo
 
-from cronsim import CronSim, CronSimError
+from cronsim import CronSim
 
-from quorate.core import Clock, ConfigError, current_log, sleep
-from quorate.core.runtime.program import Origin
+from quorate.core import Clock, current_log, sleep
 from quorate.registry.logs import LOGGER
-from quorate.registry.records.keys import encode_name
 
-F = TypeVar("F", bound=Callable[..., Any])
 Missed = Literal["skip", "once", "all"]
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
@@ -104,120 +98,7 @@ class Cron(Schedule):
         return f"{self.expression} {self.zone}"
 
 
-def every(
-    period_s: float, *, missed: Missed = "skip", repeat: bool = True, name: str | None = None
-) -> Callable[[F], F]:
-    """Run a function, or an `async def` method of a singleton, every `period_s` seconds.
-
-    The times are multiples of the period since 1970, so a move does not shift them. The rest is described at `cron`.
-    """
-    if isinstance(period_s, bool) or not isinstance(period_s, int | float):
-        raise TypeError(f"every() takes a number of seconds, as in @every(30), not {period_s!r:.100}")
-    if not 0 < period_s < float("inf"):
-        raise ValueError(f"a period must be over 0 seconds, not {period_s:g}")
-    return _scheduled(Period(missed, repeat, "UTC", period_s), name)
-
-
-def cron(
-    expression: str,
-    *,
-    tz: str | ZoneInfo = "UTC",
-    missed: Missed = "once",
-    repeat: bool = True,
-    name: str | None = None,
-) -> Callable[[F], F]:
-    """Run a function, or an `async def` method of a singleton, at the times of a cron expression, as of Debian's cron.
-
-        @quorate.cron("*/5 * * * *", tz="Europe/Berlin")
-        async def report(self, at: datetime) -> None: ...
-
-    `at`, which may be left out, is the time for which it runs.
-
-    A function runs on one of the nodes that export it, as the singleton `name` (by default "module.function"). If it has a parameter
-    `own`, that is as for `only_one`. A plain `def` function runs in a child process. A method runs while its singleton does.
-
-    `missed`: if no node could run it for a while, it then runs once, for each time ("all"), or not at all ("skip").
-
-    `repeat`: if its node dies in the middle, the next owner runs it again (at least once). With `repeat=False` it does not (at most
-    once). With `missed="skip"` it never does, and may run twice if the clocks of two nodes differ.
-
-    An exception is logged, and the job runs again at its next time. If the clock of a node is set
-    forward, a job may be up to a minute late.
-    Raises `ValueError` for an invalid expression or time zone.
-    """
-    if not isinstance(expression, str):
-        raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
-    try:
-        schedule = Cron(missed, repeat, str(tz), expression)
-        schedule.after(0.0)
-    except (CronSimError, StopIteration) as error:
-        raise ValueError(f"invalid cron expression {expression!r}: {error}") from None
-    except (KeyError, ValueError):
-        raise ValueError(f"unknown time zone {str(tz)!r}") from None
-    return _scheduled(schedule, name)
-
-
-def _scheduled(schedule: Schedule, singleton: str | None) -> Callable[[F], F]:
-    if schedule.missed not in ("skip", "once", "all"):
-        raise ValueError(f'missed must be "skip", "once" or "all", not {schedule.missed!r}')
-    if singleton is not None and not (isinstance(singleton, str) and singleton):
-        raise TypeError(f"the name of a job must be a str that is not empty, not {singleton!r:.100}")
-
-    def declare(method: F) -> F:
-        name = getattr(method, "__qualname__", repr(method))
-        is_method = _is_method(method)
-        if not iscoroutinefunction(method):
-            if is_method:
-                raise TypeError(
-                    f"{name} must be an `async def` method. Only a function outside of a class may block"
-                )
-            require_plain(method)
-        if is_method and singleton is not None:
-            raise TypeError(f"{name} is a method, so it has the name of its singleton; leave out name=")
-        if hasattr(method, "_quorate_schedule"):
-            raise TypeError(f"{name} has times already; use a second method that calls the first")
-        parameters = list(signature(method).parameters.values())[1:]
-        if sum(one.default is one.empty and one.kind is not Parameter.VAR_KEYWORD for one in parameters) > 1:
-            raise TypeError(f"{name} must take no argument, or one: the time for which it runs")
-        method._quorate_schedule = schedule  # type: ignore[attr-defined]
-        if not is_method:
-            vars(method)["_quorate_declares"] = cache(partial(_declared, schedule, singleton, Origin.here()))
-        return method
-
-    return declare
-
-
-def _is_method(function: Callable[..., object]) -> bool:
-    scope = getattr(function, "__qualname__", "").rpartition(".")[0]
-    in_class = bool(scope) and not scope.endswith("<locals>")
-    return in_class or not callable(function) or list(signature(function).parameters)[:1] == ["self"]
-
-
-def require_plain(function: object) -> None:
-    """Raise `TypeError` unless this is a function that does its work when it is called."""
-    named = callable(function) and hasattr(function, "__qualname__") and not isinstance(function, type)
-    if not named or isgeneratorfunction(function) or isasyncgenfunction(function):
-        raise TypeError(
-            f"{function!r:.100} must be an `async def` function, or a plain `def` function, without `yield`"
-        )
-
-
-def _declared(schedule: Schedule, name: str | None, origin: Origin, function: Callable[..., object]) -> type:
-    """The class for a function that is exported. Until then, the function may still be wrapped, or become a method."""
-    from .functions import job_class  # which needs `Singleton`, as that needs this module
-
-    try:
-        _arguments(function, None, None)
-    except TypeError:
-        raise ConfigError(
-            f"the job {function.__qualname__} can take only the time for which it runs, and `own`"
-        ) from None
-    if name is not None:
-        encode_name(name)
-    return job_class(function, schedule, name, origin)
-
-
-def _arguments(function: Callable[..., object], at: object, own: object) -> BoundArguments:
+def job_arguments(function: Callable[..., object], at: object, own: object) -> BoundArguments:
     """The parameter `own` gets the owner, and the first other one the time. Raises `TypeError` if further ones need a value."""
     takes = signature(function)
     names = [
@@ -232,7 +113,7 @@ def _arguments(function: Callable[..., object], at: object, own: object) -> Boun
 
 def call_job(function: Callable[..., Any], at: datetime, own: object) -> Any:
     """Call a function with `@cron` or `@every`."""
-    given = _arguments(function, at, own)
+    given = job_arguments(function, at, own)
     return function(*given.args, **given.kwargs)
 
 

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.registry.objects.jobs import cron, every
 from quorate.registry.objects.schedule import (
     CLOCKS_S,
     Cron,
@@ -14,8 +15,6 @@ from quorate.registry.objects.schedule import (
     Period,
     Schedule,
     Timetable,
-    cron,
-    every,
     schedules_of,
 )
 
