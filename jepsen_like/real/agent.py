@@ -301,6 +301,15 @@ class Agent:
         except (ConfigError, StoreError) as error:
             return False, str(error)
 
+    async def dial_all(self, context: AgentContext, node: str) -> None:
+        """Begin a link to each node that has none, as a message to it would."""
+        here = context.node(node)
+        links = here.lowlevel.links
+        assert links is not None
+        for peer in map(context.full, context.nodes):
+            if peer != here.name and not here.is_linked(peer):
+                links.reach(peer)
+
     async def mark_cluster(self, context: AgentContext, node: str, workload: str) -> str | None:
         """Note in the store that a workload leaves its data there. If one already has, return its name instead."""
         store = context.node(node).store

@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from quorate.cluster_store import REPLICATED
 from quorate.consensus import DiskFailed
 from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.nemesis import Fault, topology
@@ -29,6 +30,7 @@ if TYPE_CHECKING:  # it needs asyncpg
 
 LOOK_S = 0.2
 PATIENCE_S = 30.0  # how much longer a fault lasts while it has had no effect
+QUIET_S = 1.0  # without traffic that a fault of the network could hit, before the nodes are made to link
 HEAL_S = 90.0  # for a node to recover, while other faults go on
 DRAIN_S = 60.0  # for a node to exit after SIGTERM
 SLICE_S = 0.005  # for which a starved process runs at a time
@@ -102,6 +104,16 @@ Injector = Callable[[Strike], Awaitable[None]]
 # -- the network -------------------------------------------------------------------------------------------
 
 
+def _ensure_traffic(strike: Strike) -> None:
+    """Nodes that keep no log link only on demand, which some workloads never make."""
+    cluster = strike.cluster
+    quiet = not strike.evidence and cluster.context.now > strike.began_s + QUIET_S
+    if quiet and cluster.store.engine not in REPLICATED:
+        for machine in cluster.machines.values():
+            if machine.ready and not machine.paused:
+                machine.call("agent.dial_all")
+
+
 @asynccontextmanager
 async def _network(strike: Strike, counted: str = "blocked") -> AsyncIterator[Callable[..., Awaitable[None]]]:
     """Yield a function that shapes links for a share of the fault's time. `counted` is the field of `Counts` that is evidence."""
@@ -115,6 +127,7 @@ async def _network(strike: Strike, counted: str = "blocked") -> AsyncIterator[Ca
     async def look() -> None:
         strike.evidence = total(await network.counts()) - total(before)
         strike.detail = f"{strike.evidence:,} packets or chunks {counted}"
+        _ensure_traffic(strike)
 
     async def shape(shapes: Mapping[Link, Shape], share: float = 1.0, *, proven: bool = True) -> None:
         touched.update(shapes)
@@ -195,6 +208,7 @@ async def reset(strike: Strike) -> None:
         for a, b in topology.from_side(strike.nodes, strike.cluster.network.nodes):
             strike.evidence += await strike.cluster.network.reset(a, b)
         strike.detail = f"{strike.evidence} connections reset"
+        _ensure_traffic(strike)
 
     await strike.last(again, every_s=strike.fault.every_s)
 

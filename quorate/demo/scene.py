@@ -158,7 +158,7 @@ class Scene:
         found = await self.cluster.context.on(via, self.demo.read, list(keys), not_on)
         return {key: Reading(*reading) for key, reading in found.items()}
 
-    async def settled(self) -> None:
+    async def settled(self, quiet_s: float = QUIET_S) -> None:
         """Wait until every node runs counters and none has moved for a while. After a restart, some move to the node."""
         self.note("waiting until the counters have moved to their places")
         before: dict[str, str] = {}
@@ -167,7 +167,7 @@ class Scene:
             if places == before and {*places.values()} == {*self.nodes}:
                 return
             before = places
-            await self.cluster.context.sleep(QUIET_S)
+            await self.cluster.context.sleep(quiet_s)
 
     # -- names ---------------------------------------------------------------------------------------------
 

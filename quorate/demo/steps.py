@@ -15,6 +15,7 @@ from .scene import Reading, Scene
 from .workload import KEYS, NAMES
 
 BURST = 100  # increments of one counter while it moves
+STILL_S = 2.0  # without a move, before a step that expects none
 CUT_S = 4.0  # longer than a session lasts without a renewal
 PROMISES = {
     "counters": "every counter: acknowledged <= value <= attempted",
@@ -108,13 +109,13 @@ async def kill_leader(scene: Scene) -> None:
 
 
 async def cut_off(scene: Scene) -> None:
-    await scene.settled()
-    cut, names, counters = await _aim_at_leader(scene, "cutting off")
-    await (_cut_from_nodes if scene.cluster.store.direct else _cut_from_store)(scene, cut, names, counters)
+    await (_cut_from_nodes if scene.cluster.store.direct else _cut_from_store)(scene)
 
 
-async def _cut_from_nodes(scene: Scene, cut: str, names: list[str], counters: dict[str, Reading]) -> None:
+async def _cut_from_nodes(scene: Scene) -> None:
     """The node still reaches the database, which alone decides who owns what."""
+    await scene.settled(STILL_S)
+    cut, names, counters = await _aim_at_leader(scene, "cutting off")
     context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
     await scene.cluster.isolate(cut)
     await context.sleep(CUT_S)
@@ -133,7 +134,9 @@ async def _cut_from_nodes(scene: Scene, cut: str, names: list[str], counters: di
     )
 
 
-async def _cut_from_store(scene: Scene, cut: str, names: list[str], counters: dict[str, Reading]) -> None:
+async def _cut_from_store(scene: Scene) -> None:
+    await scene.settled()
+    cut, names, counters = await _aim_at_leader(scene, "cutting off")
     context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
     alone, others = (
         ("the minority", "the majority") if scene.replicated else ("without the store, it", "the others")

@@ -183,10 +183,10 @@ class Demo(Workload):
         context.note(node, "released", name, {"fence": self.held[node].pop(name), "owner": node}, at_s=at_s)
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
-        """The claims of a killed node end now, when its process is certainly gone."""
+        """The claims of a killed node end at the signal. With SQLite, other nodes see its death before the harness does."""
         if event.kind == "killed":
             for name in list(self.held[event.node]):
-                self.release(context, event.node, name, context.now)
+                self.release(context, event.node, name, event.at_s)
 
     def write(self, context: RunContext, key: str, fence: int, node: str) -> bool:
         """The device outside of the cluster: refuses a write if it has seen a higher fence. Returns whether it accepts."""
