@@ -11,6 +11,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 from quorate.core import ConfigError
 
 CONNECT_TIMEOUT_S = 60.0
+NEXT_HOST_S = 5.0  # the default instead, if there are several hosts
 NAME_BYTES = 63  # PostgreSQL truncates longer names
 
 _SCHEME = re.compile(r"(?:jdbc:)?(?:postgres|postgresql|postgis|pgsql)(?:\+\w+)?://", re.IGNORECASE)
@@ -131,7 +132,8 @@ def read_url(text: str) -> PostgresUrl:
                 f"the parameter {name} of the PostgreSQL URL is not supported. Remove it, or if it is a setting of the "
                 f"server, write options=-c{name}=VALUE"
             )
-    return PostgresUrl(hosts, schemas, pooled, system_roots, float(timeout) or CONNECT_TIMEOUT_S, given)
+    timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
+    return PostgresUrl(hosts, schemas, pooled, system_roots, timeout_s, given)
 
 
 def _parameters(text: str) -> dict[str, str]:

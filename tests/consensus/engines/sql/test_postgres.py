@@ -14,6 +14,7 @@ import asyncpg
 import pytest
 
 from benchmarks.etcd import free_ports
+from quorate import Name, Node, QuorateError
 from quorate.consensus.engines.sql.port import (
     NO_SNAPSHOT,
     READ_BYTES,
@@ -30,10 +31,12 @@ from quorate.consensus.store import SessionInfo
 from quorate.registry.states.address import state_store
 from quorate.registry.states.port import Fence
 from tests import servers
+from tests.registry.states.ledger import Ledger
 from tests.support import run
 
 pytestmark = pytest.mark.long
 
+FORMAT_1 = Path(__file__).with_name("postgres_format_1.sql")
 IDENTITY = Identity(b"cluster", "a cookie for tests")
 SESSIONS = [SessionInfo(number, "a@127.0.0.1:1", 1, 60) for number in range(1, 5)]
 UNFRIENDLY = (
@@ -89,7 +92,7 @@ class Place:
 
     def log(self, address=None, more=""):
         log = PostgresLog(
-            f"{address or self.server}&schema={self.schema}&application_name={self.schema}{more}"
+            f"{address or self.server}&schema={self.schema}&application_name={self.schema}&connect_timeout=60{more}"
         )
         self.stack.push_async_callback(log.close)
         return log
@@ -492,6 +495,23 @@ def test_a_demand_for_channel_binding_verifies_the_certificate(place, monkeypatc
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
         for more in (bound, "&sslrootcert=system"):
             assert await place.log(address, more).open(None) == IDENTITY
+
+    place.run(main)
+
+
+def test_a_dump_of_format_1_opens(place, pooler):
+    async def main():
+        await place.admin.execute(FORMAT_1.read_text())
+        async with Node(
+            store=f"{pooler}&schema=format_1", exports=[Ledger], topology="none", tune_gc=False
+        ) as node:
+
+            async def accounts():
+                with suppress(QuorateError):  # a stall can cost the node its session
+                    await node.ready(timeout_s=60)
+                    return await (await node.singleton(Name(Ledger, "main"))).call(Ledger.read)
+
+            assert await until(accounts) == {"a": 0, "b": 100, "c": 1}
 
     place.run(main)
 
