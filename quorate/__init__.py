@@ -174,7 +174,6 @@ if TYPE_CHECKING:
         only_one,
     )
 
-    from . import asgi as asgi
     from .background import BackgroundNode, start
     from .client import SyncClient, SyncRef, connect
     from .loop import run
@@ -399,7 +398,9 @@ _SUBMODULES = (
     "watchdog",
 )
 
-if not TYPE_CHECKING:  # with these, type checkers would accept any misspelt name
+if TYPE_CHECKING:
+    from . import asgi as asgi
+else:  # with these, type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:
         if name == "sim_test":

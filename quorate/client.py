@@ -364,7 +364,7 @@ def connect(
 def _warn_of_loops(exports: Sequence[Any]) -> None:
     if not isinstance(exports, Sequence):
         return  # the node reports that
-    kinds = map(declared, exports)
+    kinds = [kind for kind in map(declared, exports) if isinstance(kind, type)]
     if loops := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
         log.warning(
             "quorate.connect() will not run %s, because a client only makes calls. To run loops and jobs in this "
