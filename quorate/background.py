@@ -246,7 +246,8 @@ class _Termination:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def __call__(self, *_: object) -> None:
-        if signal.getsignal(signal.SIGTERM) != self:
+        replaced = signal.getsignal(signal.SIGTERM) is not self
+        if replaced:
             return  # a later handler of the program calls the one before it
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         # The interrupted code may hold a lock that the nodes need, such as that of a log handler, so it has to continue.
