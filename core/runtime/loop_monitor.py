@@ -54,7 +54,8 @@ def calls_of(frame: FrameType | None) -> list[Call]:
 class RealLoopMonitor:
     """The `LoopMonitor` of a real loop. A thread schedules callbacks on the loop, and samples its stack if one is late.
 
-    Create it on the loop to be monitored. It costs that loop twenty empty turns a second, with a `slow_s` of 0.2 s.
+    Create it on the loop to be monitored. It costs that loop twenty empty turns a second, with a `slow_s` of 0.2 s, and seven
+    while it is idle.
     """
 
     def __init__(self, clock: Clock, slow_s: float) -> None:
@@ -105,7 +106,11 @@ class RealLoopMonitor:
     def _watch(self) -> None:
         while not self._stopped.wait(self._tick_s):
             # If this thread itself woke up late, the code that blocks the loop probably held the interpreter lock.
-            self._look(at_stack=self._is_late())
+            late, now = self._is_late(), self._clock.monotonic()
+            if not late and self._blocks.rests(sys._current_frames().get(self._watched), now):
+                self._computed, self.tick = self._computed_s(), now
+                continue
+            self._look(at_stack=late)
             self._alive.clear()
             try:
                 self._loop.call_soon_threadsafe(self._answer, context=Context())
@@ -175,8 +180,21 @@ class BlockReporter:
         self._last: tuple[object, object] | None = None  # what identifies the callback, and the step in it
         self._block: _Block | None = None  # that of `_last`
         self._longest: _Block | None = None
-        # A timer that runs only if the loop turns while no check comes.
+        self._rested_at = float("-inf")
+        # A timer that ends only if the loop turns while no check comes.
         self._marker: asyncio.TimerHandle | None = self._loop.call_later(2 * tick_s, self._unmark)
+
+    def rests(self, frame: FrameType | None, now: float) -> bool:
+        """Whether the loop runs no callback and has nothing to report, so that a check need not wake it."""
+        if frame is None or self._marker is None or self._last is not None or self._longest is not None:
+            return False
+        if self._depth == sys.maxsize or self._loop.is_closed():
+            return False
+        for _ in range(self._depth):
+            if (frame := frame.f_back) is None:
+                self._rested_at = now
+                return True
+        return False
 
     def sample(self, calls: list[Call], before: float, now: float, unseen_s: float) -> None:
         """Called by the monitor's thread, with the loop's stack, which is empty if the program was paused since `before`.
@@ -225,7 +243,8 @@ class BlockReporter:
                 self._report(block, block.seconds - excused_s)
 
     def _unmark(self) -> None:
-        self._marker = None
+        checked = self._clock.monotonic() - self._rested_at < 1.5 * self._tick_s
+        self._marker = self._loop.call_later(3 * self._tick_s, self._unmark) if checked else None
 
     def _report(self, block: _Block, seconds: float) -> None:
         who, stack = block.who, _format(block.stack)
