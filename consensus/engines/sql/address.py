@@ -3,6 +3,7 @@
 from quorate.core import ConfigError
 
 from .port import LogDatabase
+from .postgres_url import is_postgres_url
 
 
 def database_at(text: str) -> LogDatabase | None:
@@ -19,7 +20,7 @@ def database_at(text: str) -> LogDatabase | None:
                 "sqlite:///var/lib/app/quorate.db"
             )
         return SqliteLog(rest)
-    if kind in ("postgres", "postgresql", "postgis"):
+    if is_postgres_url(text):
         try:
             from .postgres import PostgresLog
         except ImportError as error:

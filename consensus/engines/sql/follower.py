@@ -47,7 +47,6 @@ class Follower:
         self._eras = Eras()
         self._aside: LogCopy | None = LogCopy(clock)
         self._lost = False  # the database lacks rows of `copy`
-        self._lifetime_s = timing.busy_ttl_s  # the longest that was seen
         self.copy = LogCopy(clock)
         self.beats = Beats()
         self.snapshot = NO_SNAPSHOT
@@ -84,7 +83,6 @@ class Follower:
             if not view.rows and (view.last > copy.n or not copy.n):
                 raise damaged(f"row {copy.n + 1} of the log is missing")
             await copy.apply(view.rows)
-            self._lifetime_s = max([self._lifetime_s, *(one.ttl_s for one in asked)])
             if copy.n < view.last or not await self._is_open(copy, view):
                 continue
             if copy is self.copy:
@@ -119,7 +117,8 @@ class Follower:
         """Whether the era can be used. If not, take the next step towards that."""
         shown, found = self.copy.machine.revision, copy.machine.revision
         doubted = self._lost or copy.era != self.copy.era or found < shown
-        match self._eras.step(view, copy.era, shown * doubted, self._lifetime_s, self._clock.monotonic()):
+        lifetime_s = max(self._timing.busy_ttl_s, copy.longest_ttl_s, self.copy.longest_ttl_s)
+        match self._eras.step(view, copy.era, shown * doubted, lifetime_s, self._clock.monotonic()):
             case Step.USE:
                 return True
             case Step.WAIT:

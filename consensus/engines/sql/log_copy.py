@@ -29,6 +29,7 @@ class LogCopy:
         self.machine = StoreMachine() if machine is None else machine
         self.n, self.era, self.mark = n, era, mark
         self.weight = 0
+        self.longest_ttl_s = max((one.ttl_s for one in self.machine.sessions()), default=0.0)
         self._on_applied: Callable[[Sequence[Applied]], None] = lambda applied: None
         self._on_swept: Callable[[Sequence[Event]], None] = lambda events: None
         self._error: Exception | None = None
@@ -76,6 +77,8 @@ class LogCopy:
 
     def _applied(self, applied: Sequence[Applied]) -> None:
         for entry in applied:
+            if entry.outcome.opened is not None:
+                self.longest_ttl_s = max(self.longest_ttl_s, entry.outcome.opened.ttl_s)
             if entry.outcome.status is Status.REJECTED:  # other nodes may have applied it
                 raise StoreStopped(
                     f"the log has a command that this version of quorate does not know ({entry.outcome.detail}): upgrade it"

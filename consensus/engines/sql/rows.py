@@ -20,7 +20,9 @@ def content_of(row: Row) -> tuple[int, list[bytes]]:
     """The floor and the commands. Raises `StoreStopped`."""
     if crc32c.crc32c(row.batch) != row.mark:
         raise damaged(f"row {row.n} of the log does not match its checksum")
-    floor, *commands = unpack(row.batch) if row.batch else [0]
+    if not row.batch:
+        return 0, []
+    floor, *commands = unpack(row.batch)
     return floor, commands
 
 

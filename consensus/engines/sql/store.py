@@ -90,6 +90,7 @@ class SqlStore(StoreClient):
         self._has_work, self._has_keepalive = asyncio.Event(), asyncio.Event()
         self._read_at = self._changed_at = clock.monotonic()
         self._read_due = -inf
+        self._rests = False
         self._compacting: asyncio.Task[None] | None = None
         self.session.subscribe(lambda session, opened: self._find_leader())
         self._tasks = BackgroundTasks(self._loop, self._fail)
@@ -169,6 +170,24 @@ class SqlStore(StoreClient):
 
     def _work(self, now: float) -> None:
         """The tasks have timers of their own."""
+
+    def _tick(self) -> None:
+        """While no request has a deadline, only the next keepalive needs a tick."""
+        super()._tick()
+        self._rests = self.session.valid() and not (self._writes or self._barriers or self._disk_hangs())
+        if self._rests and (due := self._keeper.due()) is not None:
+            self._tick_in(max(BUSY_READ_S, due - self._clock.monotonic()))
+
+    def _deadline(self, timeout_s: float | None) -> float:
+        if self._rests:
+            self._rests = False
+            self._tick_in(self._timing.heartbeat_s / 2)
+        return super()._deadline(timeout_s)
+
+    def _tick_in(self, delay_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._clock.call_later(delay_s, self._tick)
 
     # Appending and reading
 

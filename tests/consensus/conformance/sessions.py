@@ -124,6 +124,7 @@ async def a_change_of_leader_ends_no_session_but_that_of_the_one_who_is_gone(c: 
     lost = told_of(leader)
     session = leader.session.id
     await put(c, leader, b"owned", b"v", session)
+    await c.until(lambda: others[0].peek(b"owned").value is not None)
     await c.cut(leader)
     await c.until(lambda: others[0].peek(b"owned").value is None)
     assert lost == [(session, False)]

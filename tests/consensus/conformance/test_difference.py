@@ -16,7 +16,7 @@ from quorate.consensus import Compare, Delete, Event, Get, KeyValue, Op, Put, Se
 from tests.consensus.engines.etcd.engine import PATIENT_ETCD
 from tests.consensus.engines.memory.cluster import MEMORY
 from tests.consensus.engines.raft.engine import MEMBER, PYSYNCOBJ, RAFT
-from tests.consensus.engines.sql.engine import POSTGRES, SIMULATED, SQLITE
+from tests.consensus.engines.sql.engine import SIMULATED, SQLITE
 
 from .conformance import Cluster, Engine
 
@@ -198,6 +198,6 @@ def test_etcd_answers_like_them(half: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.parametrize("engine", [SIMULATED, SQLITE, POSTGRES], ids=lambda engine: engine.name)
-def test_a_database_answers_like_them(engine):
-    alike(engine)
+@pytest.mark.timeout(900)
+def test_databases_answer_like_them(postgres):
+    alike(SIMULATED, SQLITE, postgres)

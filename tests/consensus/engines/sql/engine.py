@@ -3,6 +3,9 @@
 import asyncio
 import inspect
 from contextlib import asynccontextmanager
+from uuid import uuid4
+
+import pytest
 
 from quorate.consensus import Timing
 from quorate.consensus.engines.memory.authority import KeptSession
@@ -77,6 +80,14 @@ class SqlCluster(Cluster):
             while self.url and self.under_way:
                 await asyncio.wait(self.under_way)
                 await turns(5)
+                self._notify()
+
+    def _notify(self):
+        """The hints of a real database take real time, of which next to none passes here."""
+        last = max((store.status().applied_index for store in self.stores), default=0)
+        for store in self.stores:
+            if store.status().applied_index < last:
+                store._hinted()
 
     async def cut(self, store):
         store.database.is_cut = True
@@ -118,13 +129,14 @@ async def start_sqlite(nodes):
             yield cluster
 
 
-@asynccontextmanager
-async def start_postgres(nodes):
+@pytest.fixture(scope="module")
+def postgres():
+    """The engine on one server, with a schema for each cluster."""
     with servers.folder() as folder, servers.postgres(folder) as url:
-        async with start_sql(nodes, url) as cluster:
-            yield cluster
+        yield Engine(
+            "postgresql", lambda nodes: start_sql(nodes, f"{url}&schema=s{uuid4().hex}"), SIMULATED.can
+        )
 
 
 SIMULATED = Engine("sql", start_sql, frozenset({CUT, SUSPEND, RESTART}))
 SQLITE = Engine("sqlite", start_sqlite, SIMULATED.can)
-POSTGRES = Engine("postgresql", start_postgres, SIMULATED.can)

@@ -38,6 +38,7 @@ async def test_an_owner_in_the_lost_end_stops_before_the_next_begins_with_a_high
     first = await put(c, old, b"name")
     await c.cut(old)
     c.server.fail_over(lost_s=2)
+    c.timing = Timing.local()  # a command does not know the preset of its cluster
     new = c.start("new")
     await c.until(new.session.valid)
     assert not old.session.valid()

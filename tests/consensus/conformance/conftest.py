@@ -1,0 +1,3 @@
+from tests.consensus.engines.sql.engine import postgres
+
+__all__ = ["postgres"]
