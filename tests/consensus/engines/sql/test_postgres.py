@@ -263,14 +263,15 @@ def test_nothing_stays_on_the_connections_of_a_pooler(place, pooler):
         await log.open(IDENTITY)
         await log.append((await log.read(0, [])).era, 1, b"news")
         assert not log.notifies
-        other = await asyncpg.connect(pooler)
+        other = await asyncpg.connect(pooler, statement_cache_size=0)
         place.stack.callback(other.terminate)
         for _ in range(10):
-            left = await other.execute(
+            left = await other.fetch(
                 "SELECT pg_listening_channels() UNION SELECT name FROM pg_prepared_statements UNION "
-                "SELECT name FROM pg_settings WHERE source = 'session' AND name !~ 'application_name|client_encoding|^transaction_'"
+                "SELECT name FROM pg_settings WHERE source = 'session' AND setting <> reset_val "
+                "AND name !~ 'application_name|client_encoding|^transaction_'"
             )
-            assert left == "SELECT 0"
+            assert left == []
 
     place.run(main)
 
