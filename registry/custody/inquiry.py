@@ -16,6 +16,7 @@ from .keeper import Keeper
 
 LINK_S = 1.0  # for a link that has to be made first, before the end of its session proves that a node is dead
 JUST_LEFT_S = 2.0  # a node that has been away for longer is dialled too, but a start does not wait for that
+LEAST_S = 0.001  # of a wait, because a timer may fire early
 MAX_WAIT_S = 1.0  # between two requests for a state. The link may be lost meanwhile
 
 
@@ -85,6 +86,8 @@ class Inquiry:
                 if not site.transport.linked(there):  # if the dial is refused or takes long, the node is dead
                     self._dialling[there] = no_link
                     reachable = just_left and not no_link.done() and site.now() < began + LINK_S
+                    if reachable:
+                        left_s = min(left_s, max(began + LINK_S - site.now(), LEAST_S))
             if not reachable and node not in site.directory.members and not await histories.has_session(node):
                 if there is not None and no_link.done():
                     histories.found_dead(there)

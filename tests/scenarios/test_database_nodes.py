@@ -12,6 +12,7 @@ from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.database import SimLog
 from quorate.jepsen_like.simulation.hosts import SimNode
+from quorate.registry.custody.inquiry import LINK_S
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from tests.registry.conftest import no_bugs_in_the_log
 
@@ -184,6 +185,16 @@ async def test_nothing_delays_the_first_start_or_the_takeover_from_a_dead_leader
     await sim.start("n2", b.store.close_session_of_dead(b.store.cluster_id, a.name, session))
     await sim.run_for(0.05)
     assert sim.runs("n2", "loop") and sim.runs("n2")
+
+
+@simulated
+async def test_a_start_waits_no_longer_for_a_silent_machine_than_a_link_may_take(sim):
+    _, b = await sim.pair()
+    sim.isolate("n1")
+    while len(b.members()) > 1:
+        await sim.run_for(0.01)
+    await sim.run_for(LINK_S + 0.05)
+    assert sim.runs("n2")
 
 
 @pytest.mark.parametrize("topologies", WITHOUT_LINK, ids="+".join)
