@@ -1,10 +1,13 @@
-"""A simulated cluster for the contract: one voter, which is also the client, and three workers. It uses the public API alone."""
+"""A simulated cluster for the contract: one voter, which is also the client, and three workers. It uses the public API alone.
+
+With the store in a database, the client has no vote.
+"""
 
 import asyncio
 import functools
 import inspect
 import itertools
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 
 import quorate
@@ -16,6 +19,7 @@ KINDS = ("singleton", "partitioned", "entity")
 CLIENT, FIRST, SECOND, THIRD = "store", "first", "second", "third"
 WORKERS = (FIRST, SECOND, THIRD)
 CALL_S = 90.0
+STORE = "raft"  # see `conftest.py`
 
 
 @dataclass
@@ -70,6 +74,23 @@ class Stage:
             await self.sim.up(node)
             await self.sim.start(node, self.sim.node(node).ready(timeout_s=CALL_S))
         await self.sim.run_for(1)
+
+    def cut_from_store(self, worker):
+        if self.sim.has_database:
+            self.sim.database.trouble("silent", nodes=[worker])
+        else:
+            self.sim.cut(worker, CLIENT)
+
+    @contextmanager
+    def slow_writes(self, seconds):
+        if self.sim.has_database:
+            with self.sim.database.trouble("slow", calls=["append"], delay_s=seconds):
+                yield
+            return
+        disk = self.sim.disk(CLIENT)
+        usual_s, disk.latency_s = disk.latency_s, seconds
+        yield
+        disk.latency_s = usual_s
 
     async def ref(self, one, via=CLIENT):
         node = self.sim.node(via)
@@ -142,7 +163,7 @@ class Stage:
 @asynccontextmanager
 async def staged(subjects, *, seed=1):
     """A cluster in which the subjects are placed on the first worker. The second one runs too, and the third does not."""
-    async with Simulation(seed=seed, nodes=(CLIENT, *WORKERS), members=3, start=False) as sim:
+    async with Simulation(seed=seed, nodes=(CLIENT, *WORKERS), members=3, store=STORE, start=False) as sim:
         stage = Stage(sim, subjects)
         sim.configure(CLIENT, weight=0)
         stage.export()

@@ -207,10 +207,11 @@ async def test_a_node_that_has_lost_its_lease_neither_finishes_nor_begins_a_call
     await stage.each(lambda one: stage.call(one, "echo", 0, via=SECOND))
     begun = [stage.call(one, "add_and_wait", 1, 60, via=SECOND) for one in stage.subjects]
     await stage.sim.run_for(0.1)
-    stage.sim.cut(FIRST, CLIENT)
+    stage.cut_from_store(FIRST)
     for error in await asyncio.gather(*begun, return_exceptions=True):
         assert isinstance(error, quorate.CalleeExited | quorate.NodeDown) and error.outcome == "unknown"
     await stage.each(lambda one: stage.call(one, "echo", 0, via=SECOND))
+    await stage.sim.start(CLIENT, stage.sim.node(CLIENT).store.get(b"any"))  # its copy may be behind
     assert [stage.owner(one) for one in stage.subjects] == [SECOND] * len(KINDS)
 
 

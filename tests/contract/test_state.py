@@ -127,16 +127,15 @@ async def in_a_message_that_outlasts_all_patience(stage):
 
 async def in_a_save(stage):
     """The writes have left the owner, and are not on the voter's disk yet."""
-    world, disk = stage.world, stage.sim.disk(CLIENT)
+    world = stage.world
     world.saving = set()
     calls = await in_a_message(stage, 0.5)
-    usual_s, disk.latency_s = disk.latency_s, DISK_S
-    world.saving = set()
-    await stage.until(
-        lambda: world.saving >= {one.key for one in stage.subjects if one.cls.keeps}, step_s=0.002
-    )
-    await stage.sim.run_for(0.002)
-    disk.latency_s = usual_s
+    with stage.slow_writes(DISK_S):
+        world.saving = set()
+        await stage.until(
+            lambda: world.saving >= {one.key for one in stage.subjects if one.cls.keeps}, step_s=0.002
+        )
+        await stage.sim.run_for(0.002)
     return calls
 
 
@@ -355,12 +354,10 @@ def test_retire_deletes_the_state_for_good(moment):
 )
 def test_a_retire_that_has_begun_is_completed_although_it_is_cancelled(after_s, then):
     async def story(stage):
-        disk = stage.sim.disk(CLIENT)
-        usual_s, disk.latency_s = disk.latency_s, DISK_S
-        await stage.each(lambda one: stage.call(one, "close_but_not_after_all", after_s))
-        await then(stage)
-        await stage.sim.run_for(3)
-        disk.latency_s = usual_s
+        with stage.slow_writes(DISK_S):
+            await stage.each(lambda one: stage.call(one, "close_but_not_after_all", after_s))
+            await then(stage)
+            await stage.sim.run_for(3)
         for one in stage.subjects:
             forget(stage, one)
         await add_to_all(stage)

@@ -1,6 +1,7 @@
 """The arguments of a node whose store is in a database, and such nodes on a real one."""
 
 import asyncio
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -8,6 +9,7 @@ from typing import Any
 import pytest
 
 from quorate import ConfigError, GenServer, LinkConfig, Node, StoreError, Timing
+from tests.servers import folder, postgres
 
 PATIENT: dict[str, Any] = {
     "timing": replace(Timing.lan(), session_ttl_s=60.0, request_s=60.0),
@@ -53,6 +55,45 @@ def test_ready_does_not_wait_for_a_problem_that_lasts(url: str) -> None:
             assert str(raised.value) in node.health().why
 
     asyncio.run(main())
+
+
+WATCHED = """
+import asyncio, pathlib, os, sys, quorate
+
+async def main():
+    timing = quorate.Timing(session_ttl_s=600, request_s=60)
+    async with quorate.Node(store=sys.argv[1], topology="none", watchdog=True, timing=timing) as node:
+        await node.ready()
+        [watchdog] = pathlib.Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
+        while "asyncpg" not in pathlib.Path(f"/proc/{watchdog}/maps").read_text():
+            await asyncio.sleep(0.05)
+        print("watched", flush=True)
+        await asyncio.sleep(600)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="reads /proc")
+def test_the_watchdog_closes_the_session_in_postgresql(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(url: str) -> None:
+        child = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", WATCHED, url, stdout=asyncio.subprocess.PIPE
+        )
+        try:
+            assert child.stdout is not None and await child.stdout.readline() == b"watched\n"
+        finally:
+            child.kill()
+            await child.wait()
+        async with Node(store=url, **PATIENT) as node:
+            await node.ready()
+            while len(await node.store.sessions()) > 1:  # noqa: ASYNC110 -- sessions have no watch
+                await asyncio.sleep(0.05)
+
+    with folder() as sockets, postgres(sockets) as url:
+        monkeypatch.setenv("PGUSER", "test")
+        asyncio.run(asyncio.wait_for(main(url.replace("test@", "")), 180))
 
 
 def test_a_node_with_a_name_ignores_the_variable_and_says_so(
