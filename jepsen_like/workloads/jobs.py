@@ -130,13 +130,13 @@ def _runs_by_job(history: History) -> dict[tuple[str, str | None], list[_Run]]:
 
 def _repeated(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple[str, bool]]:
     """Yield each repetition, and whether the record of the run before it may be lost."""
-    last: dict[int, _Run] = {}
+    by_time: dict[int, list[_Run]] = {}
     for run in runs:
         at = run.noted.value
-        if at in last:
-            lost = any(loss.overlaps(*last[at]) and loss.note.index < run.owned.index for loss in losses)
-            yield f"the job that may not be repeated began again for the time {at}", lost
-        last[at] = run
+        if earlier := by_time.setdefault(at, []):
+            lost = any(loss.overlaps(*earlier[-1]) and loss.note.index < run.owned.index for loss in losses)
+            yield f"the job that may not be repeated began {len(earlier) + 1} times for the time {at}", lost
+        earlier.append(run)
 
 
 def _left_out(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple[str, bool]]:
