@@ -29,7 +29,7 @@ from .spec import RealSpec
 SHORTEST, LONGEST = 0.3, 2.0  # the duration of a fault, in session lifetimes
 HANG = 4.0  # that of a disk that hangs
 GAP = 0.2, 1.0  # between two faults of a lane
-DATABASE_GAP = 4.0, 8.0  # each fault of that lane ends all sessions, so the nodes need time to work again
+DATABASE_GAP = 3.0, 7.0  # each fault of that lane ends all sessions, so the nodes need time to work again
 LEAST_JUMP_S = 1.0  # so that a node's reading is evidence, also on a busy computer
 
 

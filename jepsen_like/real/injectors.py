@@ -16,6 +16,7 @@ from quorate.consensus import DiskFailed
 from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.nemesis import Fault, topology
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
+from quorate.presets import Preset, times_of
 
 from .cluster import RealCluster
 from .hosts.clocks import FakeClock
@@ -472,6 +473,7 @@ async def database_restart(strike: Strike) -> None:
     await database.start()
     strike.evidence = int(await database.started_at() != before)
     strike.detail = f"the server {'crashed' if crash else 'was shut down'}, and started again"
+    await _wait_out_sessions(strike)
 
 
 async def database_failover(strike: Strike) -> None:
@@ -496,6 +498,12 @@ async def database_failover(strike: Strike) -> None:
     await database.promote()
     strike.evidence = last - max(held, kept)
     strike.detail = f"the primary had {last:,} rows or more, and the promoted standby {kept:,}"
+    await _wait_out_sessions(strike)
+
+
+async def _wait_out_sessions(strike: Strike) -> None:
+    """No node may use a new server for one lifetime of a session, so that time belongs to the fault."""
+    await asyncio.sleep(times_of(Preset(strike.cluster.spec.preset)).timing.busy_ttl_s)
 
 
 # -- voters ------------------------------------------------------------------------------------------------

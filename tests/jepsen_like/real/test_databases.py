@@ -60,7 +60,8 @@ def assert_sound(record, kinds):
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_names_in_sqlite_survive_a_kill_and_a_cut_between_nodes_that_had_no_link():
+def test_names_in_sqlite_survive_a_kill_and_a_cut_between_nodes_that_had_no_link(monkeypatch):
+    monkeypatch.setattr("quorate.jepsen_like.real.runner.AFTER_S", 0.5)
     kinds = "kill-leader,partition-two"
     assert_sound(run("registry", kinds, network="proxy", store="sqlite"), kinds)
 
@@ -70,7 +71,7 @@ def test_names_in_sqlite_survive_a_kill_and_a_cut_between_nodes_that_had_no_link
 def test_singletons_in_postgresql_survive_a_restart_and_a_standby_that_lacks_rows(monkeypatch):
     servers.program("initdb")
     servers.program("pgbouncer")
-    monkeypatch.setattr(faults, "DATABASE_GAP", (0.5, 1.0))
+    monkeypatch.setattr(faults, "DATABASE_GAP", (0.1, 0.3))
     kinds = "database-restart,database-failover,database-cut"
     record = run("singletons", kinds, network="proxy", store="postgresql")
     assert_sound(record, kinds)
