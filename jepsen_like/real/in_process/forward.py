@@ -86,7 +86,7 @@ class _End(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.other.write(data)
 
-    def connection_lost(self, error: Exception | None) -> None:
+    def connection_lost(self, exc: Exception | None) -> None:
         self._ends.discard(self)
         self._closed = True
         self.other.close()
