@@ -53,6 +53,13 @@ MUTANTS = (
         "",
         "test_sqlite.py::test_the_lock_proves_a_death_also_while_a_forked_child_lives",
     ),
+    Mutant(
+        "a write-ahead log that another process may delete",
+        "sqlite_wal.py",
+        "fcntl.F_RDLCK",
+        "fcntl.F_UNLCK",
+        "test_sqlite.py::test_the_store_survives_that_its_own_process_reads_the_file",
+    ),
 )
 
 SQL = Group("sql", "consensus/engines/sql", "tests/consensus/engines/sql", (), MUTANTS, only_first=True)

@@ -46,6 +46,7 @@ class Follower:
         self._replaced = replaced
         self._eras = Eras()
         self._aside: LogCopy | None = LogCopy(clock)
+        self._in_doubt = False  # an append may be visible, and not durable
         self._lost = False  # the database lacks rows of `copy`
         self.copy = LogCopy(clock)
         self.beats = Beats()
@@ -56,7 +57,7 @@ class Follower:
         """Add a row. Returns whether it is applied; if others came first, that needs a `read`."""
         copy = self.copy
         mark, batch = batch_of(commands, floor)
-        n = await self._ask(self._database.append(copy.era, mark, batch))
+        n = await self._add(mark, batch)
         if n is None:
             raise DatabaseProblem(NEW_ERA)
         if n != copy.n + 1:
@@ -66,6 +67,8 @@ class Follower:
 
     async def read(self, cluster: bytes) -> list[int]:
         """Apply the log to its end. Returns the sessions that have expired, or whose holders are dead."""
+        if self._in_doubt:  # reading its row would acknowledge it; a later commit makes it durable
+            await self._add(*batch_of(()))
         loaded = None
         while True:
             copy = self._aside or self.copy
@@ -92,6 +95,15 @@ class Follower:
                 return [one.id for one in living if one.id in late or one.id in view.dead]
             before, self.copy, self._aside, self._lost = self.copy, copy, None, False
             await self._replaced(before)
+
+    async def _add(self, mark: int, batch: bytes) -> int | None:
+        try:
+            n = await self._ask(self._database.append(self.copy.era, mark, batch))
+        except DatabaseProblem as problem:
+            self._in_doubt |= problem.in_doubt
+            raise
+        self._in_doubt = False
+        return n
 
     def _require_cluster(self, cluster: bytes, view: View) -> None:
         if view.cluster != cluster:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from .port import DatabaseProblem
+from .sqlite_wal import WalHold, close_spares
 
 T = TypeVar("T")
 Work = Callable[[sqlite3.Connection], T]
@@ -52,6 +53,7 @@ class SqliteConnection:
         self._look = look
         self._queue: SimpleQueue[tuple[Work[Any] | None, Future[Any]]] | None = None
         self._database: sqlite3.Connection | None = None
+        self._wal = WalHold(path)
         self.inode = 0
         self.in_use = threading.Lock()
         _FORKS.add(self)
@@ -98,9 +100,11 @@ class SqliteConnection:
         until = time.monotonic() + LOCKED_S
         while True:
             try:
-                with self.in_use, self._connected() as database:
-                    result = work(database)
-                self._require_same_file(in_doubt=True)
+                with self.in_use:
+                    with self._connected() as database:
+                        result = work(database)
+                    self._wal.take()
+                    self._require_same_file(in_doubt=True)
                 return result
             except OSError as error:
                 lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
@@ -137,18 +141,20 @@ class SqliteConnection:
 
     def _require_same_file(self, *, in_doubt: bool) -> None:
         with suppress(OSError):
-            if self._path.stat().st_ino == self.inode:
+            if self._path.stat().st_ino == self.inode and self._wal.is_intact():
                 return
         raise DatabaseProblem(
-            "the file was deleted, moved or replaced. Stop all of its nodes, and start them again",
+            "the file, or its -wal or -shm, was deleted, moved or replaced. Stop all of its nodes, and start them again",
             in_doubt=in_doubt,
             lasting=True,
         )
 
     def disconnect(self) -> None:
         if self._database is not None:
+            self._wal.release()
             self._database.close()
             self._database = None
+            close_spares()
 
 
 class _Forks:
@@ -157,7 +163,7 @@ class _Forks:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._all = WeakSet[SqliteConnection]()
-        os.register_at_fork(before=self._before, after_in_parent=self._after, after_in_child=self._after)
+        os.register_at_fork(before=self._before, after_in_parent=self._after, after_in_child=self._in_child)
 
     def add(self, connection: SqliteConnection) -> None:
         with self._lock:
@@ -168,6 +174,10 @@ class _Forks:
         for connection in self._all:
             connection.in_use.acquire()
             connection.disconnect()
+
+    def _in_child(self) -> None:
+        self._after()
+        close_spares(forked=True)
 
     def _after(self) -> None:
         for connection in self._all:

@@ -105,13 +105,17 @@ def test_fences_grow_after_the_file_is_overwritten_with_its_backup(file):
     assert again.version == lost.version and again.mod_revision > lost.mod_revision
 
 
-def test_a_node_whose_file_is_deleted_loses_its_session_and_makes_no_other(file):
+@pytest.mark.parametrize("suffix", ["", "-wal", "-shm"])
+def test_a_node_whose_file_is_deleted_loses_its_session_and_makes_no_other(file, suffix):
+    deleted = file.with_name(file.name + suffix)
+
     async def main():
         async with start_sql(1, f"sqlite://{file}") as c:
             await c.ready()
-            file.unlink()
+            await c.pass_time(1)
+            deleted.unlink()
             await c.until(lambda: not c.stores[0].session.valid())
-            assert "deleted" in c.stores[0].why_no_majority() and not file.exists()
+            assert "deleted" in c.stores[0].why_no_majority() and not deleted.exists()
 
     run(main())
 
@@ -163,3 +167,23 @@ def test_format_1_opens(file):
 def test_an_address_must_be_a_path(url):
     with pytest.raises(ConfigError, match="path of a file"):
         database_at(url)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems only notice the loss")
+def test_the_store_survives_that_its_own_process_reads_the_file(file):
+    def last_row():
+        program = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); print(*c.execute(sys.argv[2]).fetchone()); c.close()"
+        return int(
+            subprocess.check_output([sys.executable, "-c", program, file, "SELECT max(n) FROM quorate_log"])
+        )
+
+    async def main():
+        async with start_sql(1, f"sqlite://{file}") as c:
+            await c.ready()
+            file.read_bytes()
+            before = last_row()
+            await put(c, c.stores[0], b"key")
+            assert last_row() > before
+
+    run(main())
+    assert not [one for one in psutil.Process().open_files() if one.path.startswith(str(file))]

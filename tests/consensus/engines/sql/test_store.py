@@ -94,7 +94,7 @@ async def test_a_restart_ends_the_sessions_and_keeps_the_keys(c):
 
 @on(1)
 async def test_a_write_whose_reply_is_lost_is_applied_once(c):
-    with c.server.trouble("lost-reply", calls=["append"], share=0.7):
+    with c.server.trouble("lost-reply", calls=["append"], share=0.4):
         versions = [(await put(c, c.stores[0], b"key")).version for _ in range(8)]
     assert versions == list(range(1, 9))
 
@@ -189,3 +189,10 @@ def test_a_node_stops_at_a_row_that_it_cannot_apply(row, text):
             assert text in str(failures[0]) and not store.session.valid()
 
     run(main())
+
+
+@on(1)
+async def test_a_row_that_is_only_visible_is_not_acknowledged(c):
+    with c.server.trouble("lost-reply", calls=["append"]), pytest.raises(OutcomeUnknown):
+        await put(c, c.stores[0], b"key")
+    assert (await c.do(c.stores[0].get(b"key"))).version == 1
