@@ -196,6 +196,8 @@ def name_of_module(module: str) -> str:
 
 def name_of_main(main: ModuleType | None) -> str:
     """The name under which the main module would be imported, or `__main__` if it is unknown."""
+    if (known := getattr(main, KNOWN_AS, None)) is not None:  # in the child of a blocking function
+        return str(known)
     spec = getattr(main, "__spec__", None)
     if spec is not None:  # python -m shop.ledger
         return str(spec.name)

@@ -92,6 +92,7 @@ class Singletons:
             node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s
         )
         self._record = parts.record
+        self._only_calls = not listed
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
         self._host, self._router = parts.host, parts.router
         self.tally = parts.directory.tally  # for monitoring
@@ -109,7 +110,7 @@ class Singletons:
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
-            if issubclass(kind, Function) and kind._quorate_blocks:
+            if issubclass(kind, Function) and kind._quorate_blocks and not self._only_calls:
                 require_runnable(kind._quorate_function, self._node.runtime)
         self._parts.open(self.get)
 

@@ -149,3 +149,30 @@ def test_a_loop_runs_in_a_worker_and_ends_with_it(host: str, programs: Programs)
     server.wait(90)
     until(lambda: is_free(programs.folder / "lock"))
     assert "TWO OWNERS" not in server.output()
+
+
+CALLER = """
+    import quorate
+    from tools import *
+
+    class Counter(quorate.Durable):
+        def add(self):
+            self.state["n"] = self.state.get("n", 0) + 1
+            return self.state["n"]
+
+    @quorate.every(0.1)
+    def count():
+        n = cluster.entity(Counter, "a").within(60).call(Counter.add)
+        say("counted", n, "as", *map(cluster.node.exports.name_of, cluster.node.exports.servers().values()))
+
+    cluster = quorate.start(exports=[count, Counter], store="sqlite://quorate.db", preset="wan")
+    cluster.wait()
+"""
+
+
+@pytest.mark.parametrize(("line", "module"), [("main.py", "main"), ("-m shop.main", "shop.main")])
+def test_a_job_calls_an_entity_of_the_main_script(line: str, module: str, programs: Programs) -> None:
+    (programs.folder / "shop").mkdir()
+    programs.write(**{module.replace(".", "/"): CALLER})
+    said = programs.start(*line.split()).says(r"(counted \d+ as|ConfigError) .*\n")[0]
+    assert {f"{module}.count", f"{module}.Counter"} <= set(said.split()), said
