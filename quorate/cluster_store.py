@@ -23,7 +23,7 @@ from quorate.consensus import (
     Timing,
     VoterPlan,
 )
-from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress, without_password
+from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress
 from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
 from quorate.consensus.engines.pysyncobj.library import require_library
 from quorate.consensus.engines.sql.address import database_at
@@ -45,6 +45,7 @@ from quorate.core import (
     ProcessNode,
     Runtime,
 )
+from quorate.core.values.passwords import without_password
 from quorate.registry.states.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")

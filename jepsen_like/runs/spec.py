@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from quorate.cluster_store import REPLICATED, require_packages
-from quorate.consensus.engines.etcd.address import without_password
 from quorate.core import ConfigError, QuorateError
+from quorate.core.values.passwords import without_password
 from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
 from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
 from quorate.jepsen_like.simulation import Stream

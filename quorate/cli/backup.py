@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from quorate.consensus.engines.etcd.address import without_password
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName
+from quorate.core.values.passwords import without_password
 from quorate.loop import run_command
 
 from . import connect, output

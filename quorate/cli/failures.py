@@ -7,7 +7,6 @@
 130  interrupted by Ctrl-C
 """
 
-import re
 import sys
 
 import quorate
@@ -24,6 +23,7 @@ from quorate.core import (
     TLSMismatch,
 )
 from quorate.core.errors import link_to
+from quorate.core.values.passwords import without_quoted_passwords
 
 DONE = 0
 FAILED = 1
@@ -33,8 +33,6 @@ INTERRUPTED = 130
 
 _UNREACHABLE = (LinkError, CallTimeout, NodeDown, NoQuorum, OutcomeUnknown, Overloaded, StoreStopped)
 _UNREACHABLE_THERE = frozenset(kind.__name__ for kind in _UNREACHABLE)
-# In a URL, which has lost a slash if it was taken for a path; and as a parameter.
-_PASSWORD = re.compile(r"(\w://?[^\s:/]*):(?!PASSWORD@)\S*(?=@)|(password=)(?:'[^']*'|[^\s&]+)")
 
 
 class CommandFailed(QuorateError):
@@ -69,7 +67,7 @@ def one_line(error: BaseException) -> str:
         text = str(error) or type(error).__name__
     else:
         text = f"{type(error).__name__}: {error}"
-    return _PASSWORD.sub(lambda found: found[1] or f"{found[2]}...", " ".join(text.split()))
+    return without_quoted_passwords(" ".join(text.split()))
 
 
 def is_expected(error: BaseException) -> bool:

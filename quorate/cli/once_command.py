@@ -20,6 +20,7 @@ from quorate.core import ConfigError, GenServer
 from quorate.core.runtime.guard import EXPIRED, REFUSED, UNGUARDED
 from quorate.core.runtime.guarded_child import Ending, GuardedChild, can_guard
 from quorate.core.values.exports import declared
+from quorate.core.values.passwords import without_password, without_quoted_passwords
 from quorate.loop import run_command
 from quorate.node import Node
 from quorate.registry import Name, NameTaken, Singleton, cron
@@ -163,7 +164,7 @@ class Once:
 
     def _exit_code(self, ending: Ending) -> int:
         if ending.why == REFUSED:
-            _say(f"{self._command[0]} {ending}")
+            _say(f"{without_password(self._command[0])} {ending}")
             return NOT_FOUND if ending.code == errno.ENOENT else CANNOT_RUN
         if ending.why in (EXPIRED, UNGUARDED) and not self._signal:
             _say(f"{self._command[0]} {ending}. It may have done a part of its work")
@@ -172,4 +173,4 @@ class Once:
 
 
 def _say(text: str) -> None:
-    print(f"quorate: {text}", file=sys.stderr, flush=True)
+    print(f"quorate: {without_quoted_passwords(text)}", file=sys.stderr, flush=True)

@@ -8,13 +8,14 @@ from typing import Protocol
 import typer
 
 from quorate.cluster_store import etcd_at, without_etcd
-from quorate.consensus.engines.etcd.address import EtcdAddress, without_password
+from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.consensus.engines.raft.backup import Contents, contents_of, later_revision
 from quorate.consensus.engines.sql import copying as sql
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName
 from quorate.core.runtime.real import RealClock, RealEntropy
+from quorate.core.values.passwords import without_password
 from quorate.registry.states import journal
 
 from .backup import KEEP, check_states, found_with_states, how_to_start, read_contents

@@ -132,3 +132,23 @@ def test_arguments_that_do_not_fit_are_refused(arguments: dict[str, Any], error:
     with pytest.raises(ConfigError, match=error) as raised:
         Node(**arguments)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "store",
+    [
+        "host=127.0.0.1 user=me password=secret",
+        "host=127.0.0.1 password = 'a \\' secret'",
+        "host=127.0.0.1 password=secret:a@secret&secret",
+        "Host=127.0.0.1;Password=a secret;Port=1",
+        "Server=127.0.0.1;PWD={a;secret}",
+        "mysql://127.0.0.1/app?password=secret",
+        "mysql://me:secret @secret@127.0.0.1/app",
+        "mysql://me:secret-pwd=secret@127.0.0.1/app",
+        "me:secret@127.0.0.1/app",
+    ],
+)
+def test_no_form_of_address_is_quoted_with_its_password(store: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        Node(store=store)
+    assert "secret" not in str(raised.value)

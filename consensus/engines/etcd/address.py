@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, unquote
 
 from quorate.core import Address, ConfigError
+from quorate.core.values.passwords import without_password
 
 SCHEMES = ("etcd", "etcds")
 PREFIX = "quorate"  # if the address has no path
@@ -79,15 +80,6 @@ class EtcdAddress:
         return " and ".join(
             f"`etcdctl del --prefix {(self.prefix + part).decode()}`" for part in (KEYS, RECORDS)
         )
-
-
-def without_password(text: str) -> str:
-    """An address for messages and logs."""
-    head, at, hosts = text.rpartition("@")
-    scheme, slashes, credentials = head.partition("://")
-    if not slashes:
-        scheme, credentials = "", head
-    return f"{scheme}{slashes}{credentials.partition(':')[0]}@{hosts}" if at else text
 
 
 def _member(host: str) -> str:

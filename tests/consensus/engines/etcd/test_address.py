@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.engines.etcd.address import EtcdAddress, without_password
+from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.core import ConfigError
+from quorate.core.values.passwords import without_password
 
 
 def test_an_address_says_where_and_how_to_connect() -> None:

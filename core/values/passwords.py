@@ -1,0 +1,24 @@
+"""Removes passwords from what is shown: those in URLs, and those in connection strings, as of libpq, ODBC and .NET."""
+
+import re
+
+_KEYWORD = r"(?:password|passwd|pwd)\s*="
+# Where an address may have its password, within a message. A URL has lost a slash if it was taken for a path.
+_QUOTED = re.compile(
+    r"\w://?[^\s:/]*:(?!PASSWORD@)\S*@"
+    rf"""|(?i:{_KEYWORD})(?!\.\.\.)\s*(?:'(?:\\.|[^'\\])*'|"[^"]*"|\{{[^}}]*\}}|[^;]*(?=;\s*[\w ]+=)|\S+)"""
+)
+
+
+def without_password(address: str) -> str:
+    """An address for messages and logs. It may be malformed, so all that could belong to a password is left out."""
+    keyword = re.search(_KEYWORD, address, re.IGNORECASE)
+    shown = address[: keyword.end()] if keyword else address
+    if login := re.match(r"(?:[^:@]*://)?+[^:]*(:.*)@", address, re.DOTALL):
+        shown = shown[: login.start(1)] + shown[login.end(1) :]
+    return f"{shown}..." if keyword else shown
+
+
+def without_quoted_passwords(message: str) -> str:
+    """A message that may quote addresses, without their passwords."""
+    return _QUOTED.sub(lambda found: without_password(found[0]), message)
