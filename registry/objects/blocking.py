@@ -1,7 +1,7 @@
 """Runs a plain `def` function of a singleton in a child process. Both sides are here.
 
-The node sends a `Run`. The child asks for any number of checkpoints, and then says how the run has ended. A child whose run
-has succeeded waits for the next one.
+The node sends a `Run`. A new child first reports digests of its globals. The child asks for any number of checkpoints,
+and then says how the run has ended. A child whose run has succeeded waits for the next one.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
 from quorate.core.runtime.interpreter import Interpreter, Parent
 from quorate.core.runtime.program import Location, Origin, attribute, in_child
+from quorate.core.runtime.read_globals import ReadGlobals
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
@@ -28,6 +29,7 @@ from .schedule import Interrupted, call_job
 from .singleton import Singleton
 
 CHECKPOINT, RETURNED, RAISED, TERMINATED = "checkpoint", "returned", "raised", "terminated"
+LOADED = "loaded"
 STATE_BYTES = 1 << 20
 
 
@@ -80,6 +82,9 @@ class Worker:
         self._function = function
         self._origin = origin
         self._child: Interpreter | None = None
+        self._globals = ReadGlobals(function)
+        self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
+        self._warned: set[str] = set()
 
     async def run(self, at: datetime | None, *, keep: bool = False) -> None:
         """Call the function. With `keep`, its process stays for the next call. Raises `ChildFailed` and `Interrupted`."""
@@ -87,6 +92,8 @@ class Worker:
         child = self._child
         if child is None or not child.running:
             child = self._child = await self._start()
+        else:
+            self._compare_globals()
         time = None if at is None else (at.timestamp(), str(at.tzinfo))
         location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
         run = Run(location, encode_name(server.name), server.fence, host.last_save().data, time)
@@ -121,6 +128,10 @@ class Worker:
         """Returns why the run has failed. It goes on during a stop, so that `finally` can make a checkpoint."""
         who = f"the process of {self._function.__qualname__}"
         message = await child.exchange(run)
+        if message is not None and message[0] == LOADED:
+            self._loaded = message[1]
+            self._compare_globals()
+            message = await child.exchange([])
         while message is not None and message[0] == CHECKPOINT:
             message = await child.exchange(await self._checkpoint(message[1]))
         if message is None:
@@ -131,6 +142,17 @@ class Worker:
             error.__cause__ = ChildTraceback(f"in {who}:\n{message[2]}")
             return error
         return Interrupted(f"{who} has received SIGTERM") if message[0] == TERMINATED else None
+
+    def _compare_globals(self) -> None:
+        for name, digest in self._globals.digests().items():
+            if self._loaded.get(name, digest) != digest and name not in self._warned:
+                self._warned.add(name)
+                log_about(self._node, self._server.name, self._server.fence).warning(
+                    "%s reads %s, which has another value in its child process. The child imports the module again, and "
+                    "does not see what is set under a `__main__` guard or later. Set it at import, or use os.environ",
+                    self._function.__qualname__,
+                    name,
+                )
 
     async def _checkpoint(self, data: bytes) -> list[str]:
         try:
@@ -180,6 +202,7 @@ def main() -> None:
     try:
         function = _function_of(Location(*run.location).load())
         parent.take_charge()
+        parent.ask([LOADED, ReadGlobals(function).digests()])
         while True:
             _call(function, run, parent)
             if parent.terminated:  # it has caught the exception, so it may not have finished
