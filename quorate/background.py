@@ -12,6 +12,7 @@ import encodings.idna  # noqa: F401 -- if the node's thread imported it during a
 import logging
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable
 from typing import Self, Unpack, cast
@@ -31,6 +32,7 @@ log = logging.getLogger("quorate.node")
 
 OPEN_S = 60.0  # how long a call waits for the node to open
 CLOSE_S = 30.0  # how long a stop waits beyond the drain, so that a blocked event loop cannot keep the process
+BRIEF_S = 3.0  # a script that ends so soon after its start has probably forgotten to wait
 _OF_OWNERS = ("voters", "data_dir", "role", "states", "applications", "watchdog")
 
 
@@ -42,6 +44,7 @@ class NodeThread:
         self.failure: Exception | None = None
         self.opened = threading.Event()  # also if that has failed
         self.closed = threading.Event()
+        self.started_at = node.runtime.clock.monotonic()
         self._drain_s = drain_s
         self._stop = asyncio.Event()
         self._stopping = threading.RLock()
@@ -120,6 +123,7 @@ class BackgroundNode(SyncClient):
         # By process id. A child keeps those of its parent, because their finalizers would act on the parent's event loop.
         self._threads: dict[int, NodeThread] = {}
         self._reset_lock()
+        self._waited = False
         self._stopped = False
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._reset_lock)
@@ -153,6 +157,7 @@ class BackgroundNode(SyncClient):
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Wait until the node has stopped, and return False after `timeout_s` seconds. If it has failed, raise the error."""
+        self._waited = True
         if self._in_job or (self._stopped and os.getpid() not in self._threads):
             return True
         thread = self._here()
@@ -216,8 +221,27 @@ class BackgroundNode(SyncClient):
     def _reset_lock(self) -> None:
         self._lock = threading.RLock()
 
+    def _warn_if_brief(self) -> None:
+        is_script = isinstance(
+            signal.getsignal(signal.SIGTERM), _Termination
+        )  # servers have their own handler
+        has_crashed = hasattr(sys, "last_value")
+        if self._waited or not self.owns or not is_script or has_crashed:
+            return
+        thread = self._here()
+        if thread.opened.is_set() and thread.node.runtime.clock.monotonic() - thread.started_at > BRIEF_S:
+            return
+        kinds = thread.node.exports.exported
+        if names := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
+            log.warning(
+                "the program ends just after quorate.start(), so %s may not have run. To keep it running, call wait() on "
+                "the result. If it only makes calls, pass owns=False",
+                ", ".join(names),
+            )
+
     def _exit(self) -> None:
         try:
+            self._warn_if_brief()
             self.stop()
         except (KeyboardInterrupt, SystemExit):  # raised here, it would skip the exit hooks of thread pools
             log.warning("the handover was interrupted; others take over when this node's session has expired")
