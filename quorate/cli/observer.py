@@ -18,12 +18,15 @@ from quorate.core import NoProcess, Pid, RealEntropy, sleep, timeout
 from quorate.node import Node
 from quorate.operations import inspection
 from quorate.operations.operations import SHOWN_SINGLETONS
+from quorate.registry.names.listing import first_registered
+from quorate.registry.records.keys import is_partition
 
 from .options import Access
 
 READY_S = 90.0  # a new era, and the end of a killed node's session, each take up to one lifetime
 PROBLEM_S = 5.0  # for which a database may refuse the session
 LOOK_S = 0.05
+SHOWN_NAMES = 20
 
 
 class Observer(Node):
@@ -82,7 +85,9 @@ class Observer(Node):
 
     async def _status_of_cluster(self, _: Any) -> object:
         own, members = self.status(limit=SHOWN_SINGLETONS), [one.node for one in self.members()]
-        store = self.store.status()
+        store, directory = self.store.status(), self.singletons.survey.directory
+        stored = {want.kind for name, want in directory.wants.items() if is_partition(name)}
+        names = await first_registered(self.store, self.kernel.codec, SHOWN_NAMES + 1)
         return {
             "store": {
                 "engine": store.engine,
@@ -94,6 +99,9 @@ class Observer(Node):
             "members": members,
             "singletons": own["singletons"],
             "more_singletons": own["more_singletons"],
+            "names": [inspection.listed(one) for one in names[:SHOWN_NAMES]],
+            "more_names": len(names) > SHOWN_NAMES,
+            "not_exported": sorted(kind for kind in stored if members and not directory.is_exported(kind)),
         }
 
     async def _node_of_process(self, args: Any) -> object:

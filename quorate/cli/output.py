@@ -155,6 +155,21 @@ def print_status(status: Mapping[str, Any]) -> None:
     more = int(status.get("more_singletons") or 0)
     if more:
         console().print(f"and {more:,} more singletons: `quorate singletons` lists all")
+    if of_cluster:
+        _print_names_and_classes(status)
+
+
+def _print_names_and_classes(status: Mapping[str, Any]) -> None:
+    if rows := [[one["name"], one["node"], one["fence"]] for one in status["names"]]:
+        console().print()
+        print_rows(("name", "held on", "fence"), rows, numbers=("fence",))
+    if status["more_names"]:
+        console().print("and more names: `quorate names` lists all")
+    for kind in status["not_exported"]:
+        console().print(
+            f"\nno running node exports {kind}, whose objects have been used. If it was renamed, export it with `formerly`",
+            markup=False,
+        )
 
 
 def _facts_of_cluster(status: Mapping[str, Any]) -> list[tuple[str, Any]]:

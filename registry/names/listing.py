@@ -56,6 +56,11 @@ async def names_page(
     return found, b""
 
 
+async def first_registered(store: Store, codec: Codec, limit: int) -> list[Listed]:
+    """Return the first names of processes, without singletons. Raises `NoQuorum`."""
+    return [_listed(store, codec, item, _name_in(item)) for item in await store.page(NAMES, NAMES, limit)]
+
+
 def _name_in(item: KeyValue) -> bytes:
     """The encoded name in the key of a record."""
     return item.key[len(NAMES if item.key.startswith(NAMES) else WANTS) :]

@@ -14,6 +14,7 @@ import pytest
 
 import quorate
 from quorate.asgi import lifespan
+from quorate.cli import main
 from quorate.node_options import NodeOptions
 from tests import servers
 from tests.support import run
@@ -162,3 +163,26 @@ def test_a_lone_node_warns(more: dict[str, Any], warnings: int, caplog: pytest.L
     with quorate.start(name="web@127.0.0.1", cookie=COOKIE, **more) as cluster:
         cluster.ready()
     assert caplog.text.count('each worker will be "the only one"') == warnings
+
+
+@pytest.mark.long
+def test_a_renamed_class_is_reported_until_it_has_its_former_name(
+    store: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    class Hits(Visits): ...
+
+    class Views(Visits, name=f"{__name__}.Visits"): ...
+
+    def deploy(export: object, kind: type[Visits]) -> tuple[int, bool]:
+        with quorate.start(exports=[export], store=store, preset="wan") as cluster:
+            count = cluster.entity(kind, "a").within(60).call(kind.add)
+            assert main(["status", "--store", store]) == 0
+            return count, f"no running node exports {__name__}.Visits" in capsys.readouterr().out
+
+    renamed = quorate.Exports()
+    renamed.export(Hits, formerly=[f"{__name__}.Visits"])
+    other = type("Other", (Visits,), {})
+    assert deploy(Visits, Visits) == (1, False)
+    assert deploy(Views, Views) == (2, False)
+    assert deploy(renamed, Hits) == (3, False)
+    assert deploy(other, other) == (1, True)
