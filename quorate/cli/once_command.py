@@ -23,7 +23,7 @@ from quorate.core.values.exports import declared
 from quorate.core.values.passwords import without_password, without_quoted_passwords
 from quorate.loop import run_command
 from quorate.node import Node
-from quorate.registry import Name, NameTaken, Singleton, cron
+from quorate.registry import Name, NameTaken, Singleton, SingletonConflict, cron
 from quorate.registry.objects.children import environment_of
 from quorate.registry.objects.schedule import Interrupted
 
@@ -94,6 +94,11 @@ class Once:
         )
         try:
             claim = await register()
+        except SingletonConflict:
+            raise SingletonConflict(
+                f"{self._name!r} is the name of a `quorate once --cron` or of another singleton, so nothing was run. To run "
+                "the command by hand, use another name; `quorate pause` and `quorate resume` keep the two from overlapping"
+            ) from None
         except NameTaken as taken:
             _say(
                 f"{self._name!r} runs on {taken.owner.node}, so this copy {'is skipped' if skip else 'waits'}"

@@ -10,7 +10,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from datetime import datetime
-from inspect import isasyncgen, isawaitable, isgenerator
+from inspect import isasyncgen, isawaitable, iscoroutinefunction, isgenerator, unwrap
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -50,6 +50,8 @@ class ChildTraceback(Exception):
 def require_runnable(function: Any, runtime: Runtime) -> None:
     """Raise `ConfigError` unless a node with this runtime can run a function in a child process."""
     blocks = f"{function.__qualname__} is a plain `def` function, so it runs in a child process"
+    if iscoroutinefunction(unwrap(function, stop=iscoroutinefunction)):
+        blocks = f"the wrapper that a decorator has put around {blocks}"
     module = sys.modules.get(function.__module__)
     if not runtime.has_children:
         raise ConfigError(
@@ -250,8 +252,13 @@ def _call(function: Callable[..., object], run: Run, parent: Parent) -> None:
         else:
             result = call_job(function, datetime.fromtimestamp(run.at[0], ZoneInfo(run.at[1])), own)
         if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+            advice = (
+                "A decorator has wrapped this `async def` in a plain `def`. Use one whose wrapper is an `async def`"
+                if iscoroutinefunction(unwrap(function, stop=iscoroutinefunction))
+                else "Make it `async def`, without `yield`, and likewise the wrapper of each decorator"
+            )
             raise TypeError(
-                f"{function.__qualname__} has returned {result!r:.100}, which nothing runs. Make it `async def`, without `yield`"
+                f"{function.__qualname__} has returned {result!r:.100}, which nothing runs. {advice}"
             )
     except SystemExit as leaving:
         if leaving.code:

@@ -102,3 +102,26 @@ def test_a_mistake_is_reported_before_the_store_is_opened(
     assert main(["once", "sync", "--store", f"sqlite://{file}", *line.split()]) == code
     assert text in capsys.readouterr().err
     assert not file.exists()
+
+
+def test_an_address_in_place_of_the_command_is_shown_without_its_password(
+    programs: Programs, capsys: pytest.CaptureFixture[str]
+) -> None:
+    store = f"sqlite://{programs.folder}/quorate.db"
+    assert main(["once", "a", "--store", store, "postgresql://me:hunter2@127.0.0.1/x", "--", "true"]) == 127
+    assert "hunter2" not in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_the_status_shows_a_running_command(programs: Programs, capsys: pytest.CaptureFixture[str]) -> None:
+    once(programs).says(RUNS)
+    assert main(["status", "--store", f"sqlite://{programs.folder}/quorate.db"]) == 0
+    assert "sync" in capsys.readouterr().out.split()
+
+
+@pytest.mark.long
+def test_a_scheduled_name_is_refused_in_the_words_of_the_command_line(programs: Programs) -> None:
+    once(programs, "--cron", "* * * * * *").says(RUNS)
+    by_hand = once(programs)
+    assert by_hand.wait(90) == 1
+    assert "--cron" in by_hand.output() and "node.singleton" not in by_hand.output()
