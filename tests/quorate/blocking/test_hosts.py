@@ -174,5 +174,5 @@ CALLER = """
 def test_a_job_calls_an_entity_of_the_main_script(line: str, module: str, programs: Programs) -> None:
     (programs.folder / "shop").mkdir()
     programs.write(**{module.replace(".", "/"): CALLER})
-    said = programs.start(*line.split()).says(r"(counted \d+ as|ConfigError) .*\n")[0]
+    said = programs.start(*line.split()).says(r"(counted \d+ as|ConfigError:) .*\n")[0]
     assert {f"{module}.count", f"{module}.Counter"} <= set(said.split()), said
