@@ -131,6 +131,8 @@ class PostgresLog:
             await self._hints.close()
         finally:
             self._signs.close()
+        await self._main.wait_closed()
+        await self._signs.wait_closed()
 
     async def _find(self, line: "_Line", proposed: Identity | None = None) -> str:
         """Returns the schema that has the tables. With `proposed`, it makes them if needed."""
@@ -171,13 +173,20 @@ class PostgresLog:
 
 
 class _Line:
-    """At most one connection, with one statement at a time. Any failure closes it, and the next statement connects again."""
+    """At most one connection, with one statement at a time. Any failure closes it, and the next statement connects again.
+
+    A login outlives a cancelled statement, because it may be slower than every statement's limit. It may also never end, so
+    the next statement starts another, and the first to succeed is used. Every second login is given up after two more have
+    begun, every fourth after four, and so on. So few are open, and some get as long as they need.
+    """
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
         self._turn = asyncio.Lock()
         self._warnings: list[str] = []
         self._closed = False
+        self._attempts = 0
+        self._logins: dict[asyncio.Task[Exception | None], int] = {}  # with the attempt that ends each
         self.connection: Any = None
 
     @property
@@ -199,7 +208,8 @@ class _Line:
             except BaseException as error:
                 # This also withdraws the cancel request that asyncpg is about to send. That would end a wait for a
                 # synchronous standby, and show other nodes a row that the standby lacks.
-                self.drop()
+                if sent:
+                    self.drop()
                 if not isinstance(error, Exception):
                     raise
                 raise self._connector.problem(error, sent=sent, writes=writes) from None
@@ -222,13 +232,49 @@ class _Line:
     def close(self) -> None:
         self._closed = True
         self.drop()
+        for login in self._logins:
+            login.cancel()
+
+    async def wait_closed(self) -> None:
+        if self._logins:
+            await asyncio.wait(self._logins)
 
     async def _connect(self) -> None:
+        self.drop()
         if not self._closed:
-            self.connection = await self._connector.connect()
-            self.connection.add_log_listener(self._on_message)
-        if self._closed:
-            raise ConnectionAbortedError("the node has closed it")
+            self._start_login()
+        while self.connection is None:
+            if self._closed or not self._logins:
+                raise ConnectionAbortedError("the node has closed it")
+            ended, _ = await asyncio.wait(self._logins, return_when=asyncio.FIRST_COMPLETED)
+            for login in ended:
+                if self.connection is None and not login.cancelled() and (error := login.result()):
+                    raise error
+
+    def _start_login(self) -> None:
+        self._attempts += 1
+        for login, last in self._logins.items():
+            if last <= self._attempts:
+                login.cancel()
+        login = asyncio.create_task(self._log_in(), name="quorate login")
+        lowest_bit = self._attempts & -self._attempts
+        self._logins[login] = self._attempts + 2 * lowest_bit
+        login.add_done_callback(self._logins.pop)
+
+    async def _log_in(self) -> Exception | None:
+        try:
+            connection = await self._connector.connect()
+            connection.add_log_listener(self._on_message)
+        except Exception as error:  # noqa: BLE001 - a statement raises it, if one still waits
+            return error
+        if self._closed or self.connection is not None:
+            connection.terminate()
+            return None
+        self.connection = connection
+        for login in self._logins:
+            if login is not asyncio.current_task():
+                login.cancel()
+        return None
 
     def _on_message(self, connection: object, message: Any) -> None:
         if message.severity_en == "WARNING":

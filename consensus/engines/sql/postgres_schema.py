@@ -15,13 +15,17 @@ from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
 
+# Another client of a pooler may have left its role or its path on the connection. NULL stands for the value at the login.
 _FIND = """
 SELECT wanted, c.oid IS NOT NULL
-FROM unnest(coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[])) WITH ORDINALITY AS path (entry, place)
+FROM unnest(
+    CASE WHEN set_config('role', NULL, true) || set_config('search_path', NULL, true) IS NOT NULL
+    THEN coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[]) END
+) WITH ORDINALITY AS path (entry, place)
 CROSS JOIN LATERAL coalesce(nullif(entry, '$user'), current_user::text) AS wanted
 LEFT JOIN pg_namespace s ON nspname = wanted::name
 LEFT JOIN pg_class c ON relnamespace = s.oid AND relname = $2
-ORDER BY c.oid IS NULL, s.oid IS NULL, entry = '$user' AND s.oid IS NULL, place LIMIT 1
+ORDER BY c.oid IS NULL, s.oid IS NULL, NOT has_schema_privilege(s.oid, 'USAGE'), entry = '$user' AND s.oid IS NULL, place LIMIT 1
 """
 # Expressions that make this transaction's commit durable, and let the warning through that says otherwise.
 DURABLY = """set_config('client_min_messages', 'warning', true),
@@ -82,6 +86,11 @@ END $body$;
 
 
 def _procedure(name: str, arguments: str, body: str, variables: str = "") -> str:
+    """A procedure commits by itself, so that its locks wait for no further byte from the node.
+
+    But a `statement_timeout` would end that commit's wait for a synchronous standby, and show a row that the standby lacks.
+    With one, the commit is left to the protocol's Sync message, which is sent with the call and is not timed.
+    """
     return f"""
 CREATE OR REPLACE PROCEDURE quorate_{name}(_schema text, {arguments}, INOUT _result bigint) LANGUAGE plpgsql AS $body$
 DECLARE{variables}
@@ -93,7 +102,7 @@ BEGIN
     PERFORM {_PLANS},
         {DURABLY};
     {body.strip()}
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $body$;
 """
 
@@ -186,6 +195,7 @@ def entrance(schema: str) -> str:
     name = f"convert_from({_literal(schema.encode())}, 'UTF8')"
     return f"""
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+SET LOCAL role TO DEFAULT;
 SELECT pg_advisory_xact_lock(hashtext('quorate ' || {name})), {DURABLY};
 DO $$ BEGIN
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN

@@ -3,6 +3,7 @@
 An error names the parameter and never a value, because a malformed URL can have its password anywhere.
 """
 
+import logging
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,12 +11,14 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from quorate.core import ConfigError
 
+log = logging.getLogger("quorate.consensus")
+
 CONNECT_TIMEOUT_S = 60.0
 NEXT_HOST_S = 5.0  # the default instead, if there are several hosts
 NAME_BYTES = 63  # PostgreSQL truncates longer names
 
 _SCHEME = re.compile(r"(?:jdbc:)?(?:postgres|postgresql|postgis|pgsql)(?:\+\w+)?://", re.IGNORECASE)
-_PARTS = re.compile(r"(?:([^/?]*)@)?([^/?]*)(?:/([^?]*))?(?:\?(.*))?", re.DOTALL)
+_PARTS = re.compile(r"(?:([^/?]*)@)?([^/?#]*)(/[^?#]*)?(?:\?([^#]*))?(#.*)?", re.DOTALL)
 _HOST = re.compile(r"(?:\[([^\]]+)\]|(/.*|[\w.-]*))(?::([0-9]*))?")
 _SCHEMA = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^\s,"]+))\s*(?:,|$)')
 _PATH_OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)search[_-]path=((?:\\.|\S)*)", re.IGNORECASE)
@@ -29,7 +32,6 @@ _SYNONYMS = {
     "channelbinding": "channel_binding",
     "connecttimeout": "connect_timeout",
     "currentschema": "search_path",
-    "database": "dbname",
     "timeout": "connect_timeout",
 }
 _SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
@@ -41,7 +43,7 @@ _CHOICES = {
     "ssl": (*_SSL_MODES, *_SSL_FLAGS),
     "sslmode": (*_SSL_MODES, "no-verify"),
     "sslnegotiation": ("postgres", "direct"),
-    "target_session_attrs": ("any", "primary", "read-write"),
+    "target_session_attrs": ("any", "primary", "read-write", "prefer-standby"),
 }
 _FOR_ASYNCPG = """
 dbname gsslib krbsrvname options passfile password port service ssl_max_protocol_version ssl_min_protocol_version
@@ -56,12 +58,12 @@ statement_cache_size supa tcp_user_timeout uselibpqcompat
 """
 # The first words of the server's settings, such as statement_timeout. The server checks the whole name.
 _SETTINGS = """
-application array backend backslash bytea check client commit compute constraint cpu createrole cursor
-datestyle deadlock debug default dynamic effective enable escape event exit extension extra force from
-geqo gin hash icu idle intervalstyle io jit join lc lo local lock log logical maintenance max min
-parallel password plan quote random recursive restrict role row scram search seq session standard statement
+allow application array backend backslash backtrace bytea check client commit compute constraint cpu createrole cursor
+datestyle deadlock debug default dynamic effective enable escape event exit extension extra file force from
+geqo gin hash icu idle ignore intervalstyle io jit join lc lo local lock log logical maintenance max md5 min
+parallel password plan post quote random recursive restrict role row scram search seq session standard statement
 stats synchronize synchronous tcp temp timezone trace track transaction transform update vacuum wal
-work xmlbinary xmloption
+work xmlbinary xmloption zero
 """
 
 
@@ -100,7 +102,8 @@ class PostgresUrl:
     @property
     def dsn(self) -> str:
         """The URL for asyncpg, without the hosts. It has the password."""
-        return f"postgresql://?{urlencode(self.parameters)}"
+        path = "/" if self.parameters.get("dbname") == "" else ""  # the database with the user's name
+        return f"postgresql://{path}?{urlencode(self.parameters)}"
 
 
 def is_postgres_url(text: str) -> bool:
@@ -109,12 +112,12 @@ def is_postgres_url(text: str) -> bool:
 
 def read_url(text: str) -> PostgresUrl:
     """Raises `ConfigError`. It does no I/O, and does not need asyncpg."""
-    given = _parameters(text.strip())
+    given, ignored = _parameters(re.sub(r"[\t\r\n]", "", text.strip()))
     for name, choices in _CHOICES.items():
-        if name in given and given[name].lower() not in choices:
-            raise ConfigError(f"{name} in the PostgreSQL URL must be one of {', '.join(choices)}")
         if name in given:
-            given[name] = given[name].lower()
+            given[name] = given[name].lower().replace("_", "-")
+            if given[name] not in choices:
+                raise ConfigError(f"{name} in the PostgreSQL URL must be one of {', '.join(choices)}")
     hosts, schemas, system_roots = _take_hosts(given), _take_schemas(given), _take_tls(given)
     pooled = given.pop("pgbouncer", "") == "true" or given.get("statement_cache_size") == "0"
     timeout = given.pop("connect_timeout", "0")
@@ -133,30 +136,52 @@ def read_url(text: str) -> PostgresUrl:
                 f"server, write options=-c{name}=VALUE"
             )
     timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
-    return PostgresUrl(hosts, schemas, pooled, system_roots, timeout_s, given)
+    url = PostgresUrl(hosts, schemas, pooled, system_roots, timeout_s, given)
+    for name in ignored:
+        log.warning(
+            "a parameter %s of the PostgreSQL URL is ignored, because another part overrides it. The URL leads to %s. "
+            "If that is right, remove the parameter",
+            *(name, url.where),
+        )
+    return url
 
 
-def _parameters(text: str) -> dict[str, str]:
-    """All parts by libpq's names. As in libpq, the query overrides what stands before it."""
+def _parameters(text: str) -> tuple[dict[str, str], list[str]]:
+    """Returns all parts by libpq's names, and the names of the parameters that are overridden.
+
+    Where libpq and asyncpg differ, asyncpg's rule holds, because existing states were stored by it. So what stands before the
+    query wins, a host there also settles the port, and a fragment means nothing.
+    """
     scheme = _SCHEME.match(text)
     parts = _PARTS.fullmatch(text, scheme.end()) if scheme else None
-    if parts is None or "\0" in unquote(text):
+    if scheme is None or parts is None or "\0" in unquote(text):
         raise ConfigError(_MALFORMED)
-    login, hosts, database, query = parts.groups("")
-    if "@" in database or not all(re.match(r"[\w.]+=", pair) for pair in query.split("&") if pair):
+    login, hosts, path, query, fragment = parts.groups("")
+    _, late_at, rest = (path + fragment).partition("@")
+    split_password = late_at and ":" in login + hosts and (not login or "/" in rest or ":" in rest)
+    if split_password or not all(re.match(r"[\w.]+=", pair) for pair in query.split("&") if pair):
         raise ConfigError(_MALFORMED)
-    user, _, password = login.partition(":")
-    before = {"user": user, "password": password, "host": hosts, "dbname": database}
-    given = {name: unquote(value) for name, value in before.items() if value}
-    if folder := re.fullmatch(r"(%2[fF][^:,]*):([0-9]+)", hosts):
-        given |= {"host": unquote(folder[1]), "port": folder[2]}
     pairs = [(_SYNONYMS.get(name.lower(), name.lower()), value) for name, value in parse_qsl(query)]
-    given.update(pairs)
-    if repeated := [value for name, value in pairs if name == "host"]:  # SQLAlchemy lists hosts so
-        given["host"] = ",".join(repeated)
-        if port := re.fullmatch(r"[^,]*:([0-9]+)", hosts):
-            given.setdefault("port", port[1])
-    return given
+    if "+" in scheme[0]:  # SQLAlchemy repeats the parameter to list hosts
+        listed = ",".join(value for name, value in pairs if name == "host")
+        pairs = [(name, listed if name == "host" else value) for name, value in pairs]
+    given = dict(pairs) | _before_query(login, hosts, path)
+    if "database" in given:
+        given.setdefault("dbname", given.pop("database"))
+    used = {name: given.get(name) for name in ("user", "password", "host", "port", "dbname")}
+    used["database"] = used["dbname"]
+    return given, sorted({name for name, value in pairs if used.get(name, value) != value})
+
+
+def _before_query(login: str, hosts: str, path: str) -> dict[str, str]:
+    user, _, password = login.partition(":")
+    given = {name: value for name, value in (("user", user), ("password", password)) if value}
+    if hosts:
+        given["host"] = re.sub(r":[0-9]*(?=,|$)", "", hosts)
+        given["port"] = ",".join("".join(re.findall(r":([0-9]+)$", host)) for host in hosts.split(","))
+    if path:
+        given["dbname"] = path[1:]
+    return {name: unquote(value) for name, value in given.items()}
 
 
 def _take_hosts(given: dict[str, str]) -> tuple[Host, ...]:
@@ -164,10 +189,10 @@ def _take_hosts(given: dict[str, str]) -> tuple[Host, ...]:
     if len(ports) not in (1, len(names)):
         raise ConfigError("port in the PostgreSQL URL must be one number, or one for each host")
     hosts: list[Host] = []
-    for name, default in zip(names, ports * len(names), strict=False):
+    for name, listed in zip(names, ports * len(names), strict=False):
         if (match := _HOST.fullmatch(name)) is None:
             raise ConfigError(_MALFORMED)
-        port = match[3] or default
+        port = listed or match[3] or ""
         if port and not (re.fullmatch(r"[0-9]{1,5}", port) and 0 < int(port) < 1 << 16):
             raise ConfigError("port in the PostgreSQL URL must be a number from 1 to 65535")
         hosts.append(Host(match[1] or match[2], port))
@@ -183,7 +208,11 @@ def _take_schemas(given: dict[str, str]) -> tuple[str, ...]:
     path = given.pop("search_path", paths[-1] if paths else "")
     if _SCHEMA.sub("", path):
         raise ConfigError("search_path in the PostgreSQL URL must be names of schemas, separated by commas")
-    schemas = tuple(exact.replace('""', '"') or plain.lower() for exact, plain in _SCHEMA.findall(path))
+    # As in the server, only ASCII is folded, and long names are cut.
+    names = (
+        exact.replace('""', '"').encode() or plain.encode().lower() for exact, plain in _SCHEMA.findall(path)
+    )
+    schemas = tuple(name[:NAME_BYTES].decode(errors="ignore") for name in names)
     if "schema" in given:
         schemas = (given.pop("schema"),)
     if any(len(schema.encode()) > NAME_BYTES for schema in schemas):

@@ -32,7 +32,7 @@ BEGIN
     IF NOT FOUND THEN RETURN; END IF;
     INSERT INTO quorate_log SELECT n + 1, _era, _mark, _batch FROM quorate_log ORDER BY n DESC LIMIT 1
     RETURNING n INTO _result;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 CREATE PROCEDURE format_1.quorate_begin_era(IN _schema text, IN _before bigint, IN _era bigint, INOUT _result bigint)
     LANGUAGE plpgsql
@@ -53,7 +53,7 @@ BEGIN
     UPDATE quorate_head SET era = _era, server = concat_ws(' ', (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,
         (SELECT oid FROM pg_database WHERE datname = current_database()), 'quorate_head'::regclass::oid)
     WHERE one AND format = 1 AND era = _before;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 CREATE PROCEDURE format_1.quorate_put_part(IN _schema text, IN _n bigint, IN _token bigint, IN _part bigint, IN _data bytea, INOUT _result bigint)
     LANGUAGE plpgsql
@@ -73,7 +73,7 @@ BEGIN
         THEN set_config('synchronous_commit', 'on', true) END;
     INSERT INTO quorate_snapshots VALUES (_n, _token, _part, _data)
     ON CONFLICT (n, token, part) DO UPDATE SET data = excluded.data;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 CREATE FUNCTION format_1.quorate_read(_schema text, _after bigint, _sessions text) RETURNS TABLE(format integer, standby boolean, complete boolean, cluster bytea, era bigint, current boolean, clock_us bigint, last bigint, snapshot_n bigint, snapshot_token bigint, snapshot_bytes bigint, anchor bytea, rows bytea, beats bytea)
     LANGUAGE plpgsql
@@ -122,7 +122,7 @@ BEGIN
     IF NOT FOUND THEN RETURN; END IF;
     UPDATE quorate_head SET snapshot_n = _n, snapshot_token = _token, snapshot_bytes = _bytes WHERE one;
     _result := _n;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 CREATE PROCEDURE format_1.quorate_sign(IN _schema text, IN _era bigint, IN _session bigint, IN _beat bigint, INOUT _result bigint)
     LANGUAGE plpgsql
@@ -148,7 +148,7 @@ BEGIN
     SELECT beat INTO _result FROM quorate_signs WHERE session = _session ORDER BY beat DESC LIMIT 1;
     DELETE FROM quorate_signs WHERE session = _session AND beat = _result;
     INSERT INTO quorate_signs VALUES (_session, greatest(_beat, _result)) RETURNING beat INTO _result;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 CREATE PROCEDURE format_1.quorate_trim(IN _schema text, IN _era bigint, IN _below bigint, IN _revision bigint, IN _living text, INOUT _result bigint)
     LANGUAGE plpgsql
@@ -189,7 +189,7 @@ BEGIN
         END IF;
         _revision := _sign.session - 1;
     END LOOP;
-    COMMIT;
+    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
 END $$;
 SET default_tablespace = '';
 SET default_table_access_method = heap;

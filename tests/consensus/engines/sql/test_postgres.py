@@ -91,8 +91,10 @@ class Place:
         return connection
 
     def log(self, address=None, more=""):
+        # In the query, `more` can override the user and the database.
+        address = (address or self.server).replace("test@/postgres?", "?user=test&dbname=postgres&")
         log = PostgresLog(
-            f"{address or self.server}&schema={self.schema}&application_name={self.schema}&connect_timeout=60{more}"
+            f"{address}&schema={self.schema}&application_name={self.schema}&connect_timeout=60{more}"
         )
         self.stack.push_async_callback(log.close)
         return log
@@ -394,7 +396,7 @@ def test_a_promoted_standby_refuses_the_old_era(place):
         await log.append(era, 1, b"lost")
         second = place.log(address)
         await refused(second.read(0, []), "read-only standby")
-        both = place.log(address, f"&{place.server.partition('?')[2]}")
+        both = place.log(f"{address},{place.server.partition('host=')[2]}")
         assert (await both.read(0, [])).last == 2
         await (await place.connect(address)).execute("SELECT pg_promote()")
         view = await second.read(2, [])
@@ -411,7 +413,7 @@ def test_a_silent_host_is_not_tried_first_again(place):
     async def main():
         silent = place.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         silent.setblocking(False)
-        log = place.log(place.server.replace("?", f"?host=127.0.0.1:{silent.getsockname()[1]}&"))
+        log = place.log(place.server.replace("host=", f"host=127.0.0.1:{silent.getsockname()[1]},"))
         assert await log.own_host() == "127.0.0.1"
         attempt = asyncio.create_task(log.open(IDENTITY))
         place.stack.enter_context((await asyncio.get_running_loop().sock_accept(silent))[0])
@@ -443,6 +445,96 @@ def test_a_write_that_a_synchronous_standby_lacks_is_never_confirmed(place):
         for _ in range(20):  # a cancel request would make the row visible
             assert (await log.read(0, [])).last == 1
         assert append.cancelled()
+
+    place.run(main)
+
+
+def test_a_statement_timeout_does_not_end_the_wait_for_a_synchronous_standby(place):
+    async def main():
+        _, era = await place.opened()
+        address = place.stack.enter_context(servers.standby(place.server, "--synchronous_standby_names=gone"))
+        admin = await place.connect(address)
+        await admin.execute("SELECT pg_promote(); CHECKPOINT")
+        log = place.log(address, "&statement_timeout=500&default_transaction_isolation=serializable")
+        overdue = place.backends("wait_event = 'SyncRep' AND now() > query_start + '1s'")
+
+        async def write():
+            while True:
+                try:
+                    return await log.begin_era(era, era + 1)
+                except DatabaseProblem as problem:
+                    if "statement timeout" not in str(problem):  # or else the machine has stalled
+                        return problem
+
+        async def settled():
+            return writing.done() or await admin.fetch(f"SELECT {overdue}")
+
+        writing = asyncio.create_task(write())
+        await until(settled)
+        assert await admin.fetchval("SELECT era FROM quorate_head") == era
+        await admin.execute(f"SELECT pg_cancel_backend(pid) {overdue}")
+        problem = await writing
+        assert problem.in_doubt
+        assert "synchronous replication" in str(problem)
+
+    place.run(main)
+
+
+@pytest.mark.parametrize("setting", ["search_path", "role"])
+def test_a_setting_that_another_client_of_a_pooler_leaves_does_not_move_the_tables(place, setting):
+    async def main():
+        name = place.schema
+        await place.admin.execute(f"CREATE ROLE {name} SUPERUSER; CREATE SCHEMA {name}; CREATE SCHEMA test")
+        place.stack.push_async_callback(place.admin.execute, "DROP SCHEMA test CASCADE")
+        url = place.stack.enter_context(servers.pgbouncer(place.server))
+        other = await asyncpg.connect(url, statement_cache_size=0)
+        place.stack.callback(other.terminate)
+        await other.execute(f"SET {setting} = {name}")
+        log, states = PostgresLog(url), state_store(url)
+        place.stack.push_async_callback(log.close)
+        place.stack.push_async_callback(states.close)
+        await log.open(IDENTITY)
+        await states.fences()
+        tables = "SELECT schemaname, tableowner FROM pg_tables WHERE schemaname IN ('test', $1)"
+        assert await place.admin.fetch(tables, name) == [("test", "test")] * 6
+
+    place.run(main)
+
+
+@pytest.mark.parametrize(("attempts", "answered"), [(2, 1), (2, 2), (12, 8), (12, 12)])
+def test_a_login_outlives_its_statement_and_a_silent_one_delays_no_other(place, attempts, answered):
+    async def copy(reader, writer):
+        while data := await reader.read(65536):
+            writer.write(data)
+
+    async def main():
+        _, era = await place.opened()
+        arrivals, logins, sign = asyncio.Queue(), [], None
+        gate = await asyncio.start_server(lambda *ends: arrivals.put_nowait(ends), "127.0.0.1", 0)
+        place.stack.callback(gate.close)
+        log = place.log(
+            f"postgres://test@127.0.0.1:{gate.sockets[0].getsockname()[1]}/postgres?sslmode=disable"
+        )
+        for _ in range(attempts):
+            if sign is not None:
+                sign.cancel()
+            sign = asyncio.create_task(log.sign(era, 1, 1))
+            logins.append(await arrivals.get())
+            place.stack.callback(logins[-1][1].close)
+        from_node, to_node = logins.pop(answered - 1)
+        folder = read_url(place.server).hosts[0].name
+        from_server, to_server = await asyncio.open_unix_connection(f"{folder}/.s.PGSQL.5432")
+        place.stack.callback(to_server.close)
+        copies = [
+            asyncio.create_task(copy(*ends)) for ends in [(from_node, to_server), (from_server, to_node)]
+        ]
+        for task in copies:
+            place.stack.callback(task.cancel)
+        await asyncio.wait([sign, *copies], return_when=asyncio.FIRST_COMPLETED)
+        assert sign.result()
+        async with asyncio.timeout(50):  # the other logins end before their own limit
+            for reader, _ in logins:
+                await reader.read()
 
     place.run(main)
 

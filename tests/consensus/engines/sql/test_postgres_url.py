@@ -22,8 +22,8 @@ BASE = "postgresql://ann:secret@db/app"
         ("postgresql+asyncpg://ann:se@cr#et@db/app?ssl=require", "ann@db/app"),
         ("postgresql+psycopg2://ann@/app?host=a:1&host=b:2", "ann@a:1,b:2/app"),
         ("jdbc:postgresql://db/app?user=ann&password=secret&currentSchema=x", "ann@db/app?schema=x"),
-        ("postgresql://[::1]:1,b/app?port=2\n", "[::1]:1,b:2/app"),
-        ("postgresql://localhost/app?host=/cloudsql/a:b:c", "%2Fcloudsql%2Fa:b:c/app"),
+        ("postgresql://[::1]:1,b:2/app\n", "[::1]:1,b:2/app"),
+        ("postgresql:///app?host=/cloudsql/a:b:c", "%2Fcloudsql%2Fa:b:c/app"),
         ("postgresql://%2Frun:5433/app", "%2Frun:5433/app"),
         ("postgresql://", "/"),
     ],
@@ -41,6 +41,8 @@ def test_the_forms_of_other_libraries_are_read(url, where):
         ('search_path=One, "Two,""2"', ("one", 'Two,"2'), None),
         ("options=-c%20search_path%3Da,b", ("a", "b"), None),
         ("options=--search_path=a,\\ b endpoint=e", ("a", "b"), "endpoint=e"),
+        ("search_path=a#main", ("a",), None),
+        (f"search_path=ÄB,{'x' * 64}", ("Äb", "x" * 63), None),
         ("options=-csearch_path=a&schema=b", ("b",), None),
     ],
 )
@@ -48,6 +50,34 @@ def test_the_schema_is_taken_out_of_the_login(query, schemas, options):
     url = read_url(f"{BASE}?{query}")
     assert (url.schemas, url.parameters.get("options")) == (schemas, options)
     assert "search_path" not in url.dsn
+
+
+@pytest.mark.parametrize(
+    ("rest", "where", "ignored"),
+    [
+        ("ann@db/app?dbname=other", "ann@db/app", "dbname"),
+        ("ann@db/app?database=other", "ann@db/app", "database"),
+        ("ann@db?dbname=app&database=other", "ann@db/app", "database"),
+        ("ann@db/?dbname=other", "ann@db/", "dbname"),
+        ("ann@db/app?user=other", "ann@db/app", "user"),
+        ("ann:secret@db/app?password=secret2", "ann@db/app", "password"),
+        ("db/app?port=6432", "db/app", "port"),
+        ("db/app?host=/run", "db/app", "host"),
+        ("/app?host=a&host=b", "b/app", "host"),
+        ("/app?host=a:1&port=2", "a:2/app", None),
+        ("%2Fa:1,%2Fb:2/app", "%2Fa:1,%2Fb:2/app", None),
+        ("ann@db/app?user=ann", "ann@db/app", None),
+        ("db/app#main?user=other", "db/app", None),
+        ("db#main", "db/", None),
+        ("ann:secret@db/app@home", "ann@db/app@home", None),
+        ("db/app?target_session_attrs=prefer-standby&sslmode=verify_full", "db/app", None),
+    ],
+)
+def test_a_url_leads_where_asyncpg_would_go(rest, where, ignored, caplog):
+    assert PostgresLog(f"postgresql://{rest}").where == f"postgresql://{where}"
+    state_store(f"postgresql://{rest}")
+    assert [f"parameter {ignored} " in line for line in caplog.messages] == ([True] * 2 if ignored else [])
+    assert "secret" not in caplog.text
 
 
 @pytest.mark.parametrize("reader", [PostgresLog, state_store])
@@ -68,7 +98,7 @@ def test_the_schema_is_taken_out_of_the_login(query, schemas, options):
 )
 def test_a_bad_parameter_is_named_without_its_value(reader, query):
     with pytest.raises(ConfigError, match=query.partition("=")[0]) as raised:
-        reader(f"{BASE}?{query}")
+        reader(f"postgresql://ann:secret@/app?host=db&{query}")
     assert "secret" not in "".join(traceback.format_exception(raised.value))
 
 
