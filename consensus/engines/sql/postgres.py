@@ -68,6 +68,7 @@ class PostgresLog:
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._hints.report_to(changed)
+        await self._signs.fetch("SELECT")  # a slow login must not use up the first lease
 
     async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
         schema = self._schema or await self._find(self._main)

@@ -636,3 +636,12 @@ def test_a_forked_child_keeps_no_connection(place):
             await until(lambda: place.admin.fetchval(f"SELECT count(*) = 0 {place.backends()}"))
 
     place.run(main)
+
+
+def test_both_logins_are_done_before_the_first_session(place):
+    async def main():
+        log, _ = await place.opened()
+        await log.attend("a", 1, lambda: None)
+        assert await place.admin.fetchval(f"SELECT count(*) {place.backends()}") == 2
+
+    place.run(main)

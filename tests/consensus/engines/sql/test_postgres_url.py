@@ -12,7 +12,7 @@ from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.registry.states.address import state_store
 
-BASE = "postgresql://ann:secret@db/app"
+BASE = "postgresql://ann:secret@/app"
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_url_leads_where_asyncpg_would_go(rest, where, ignored, caplog):
 )
 def test_a_bad_parameter_is_named_without_its_value(reader, query):
     with pytest.raises(ConfigError, match=query.partition("=")[0]) as raised:
-        reader(f"postgresql://ann:secret@/app?host=db&{query}")
+        reader(f"{BASE}?host=db&{query}")
     assert "secret" not in "".join(traceback.format_exception(raised.value))
 
 
