@@ -28,7 +28,7 @@ OURS, LOCK, LEASE, INSERT = "quorate", "advisory lock", "lease row", "one INSERT
 ROUNDS = 3
 WORKERS = 20
 CLIENTS, EACH = 64, 40
-IDLE_S = 1.5  # of one round
+IDLE_S = 3.5  # of one round: a whole number of reads and of renewals
 SETTLE_S = 0.6  # before a signal; no multiple of a renewal, so that rounds differ in their phase
 TITLES = {  # with the unit and the target
     "sql_term": ("PostgreSQL: takeover after SIGTERM", "s", "≤ 0.3"),

@@ -16,6 +16,7 @@ last one to close restores the previous values.
 """
 
 import gc
+import os
 import sys
 from collections.abc import Callable
 from math import inf
@@ -143,6 +144,7 @@ class Tuning:
     def __init__(self, clock: Clock, census: Census) -> None:
         self._clock = clock
         self._census = census
+        self._used_s = -inf
         COLLECTOR.tune(census)
         self._look()
 
@@ -151,5 +153,8 @@ class Tuning:
         COLLECTOR.restore(self._census)
 
     def _look(self) -> None:
-        COLLECTOR.look(self._clock.monotonic())
+        used_s = sum(os.times()[:2])
+        if used_s > self._used_s:  # it counts in steps of 10 ms, so an idle process is seldom examined
+            self._used_s = used_s
+            COLLECTOR.look(self._clock.monotonic())
         self._timer = self._clock.call_later(COLLECTOR_S, self._look)

@@ -10,6 +10,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from inspect import CO_COROUTINE
@@ -70,7 +71,9 @@ class RealLoopMonitor:
         self._late: tuple[tuple[float, float], ...] = ()
         self._seen: tuple[float, list[Call]] | None = None
         self._alive = threading.Event()
-        self._stopped = threading.Event()
+        self._stopped = False
+        self._running = threading.Lock()  # waiting for it costs less than waiting for an event
+        self._running.acquire()
         self._collection_began = 0.0
         self._collections: tuple[tuple[float, float], ...] = ()  # start and end of the latest ones
         self._blocks = BlockReporter(clock, slow_s, self._tick_s, self.gc_time_s)
@@ -90,7 +93,9 @@ class RealLoopMonitor:
         return sum(end - max(began, begin) for begin, end in self._collections if end > began)
 
     def stop(self) -> None:
-        self._stopped.set()
+        self._stopped = True
+        with suppress(RuntimeError):  # it was stopped before
+            self._running.release()
         if self._collecting in gc.callbacks:
             gc.callbacks.remove(self._collecting)
 
@@ -104,7 +109,7 @@ class RealLoopMonitor:
             self._collections = (*self._collections[1 - COLLECTIONS_LIMIT :], (self._collection_began, now))
 
     def _watch(self) -> None:
-        while not self._stopped.wait(self._tick_s):
+        while not self._running.acquire(timeout=self._tick_s):
             # If this thread itself woke up late, the code that blocks the loop probably held the interpreter lock.
             late, now = self._is_late(), self._clock.monotonic()
             if not late and self._blocks.rests(sys._current_frames().get(self._watched), now):
@@ -118,14 +123,14 @@ class RealLoopMonitor:
                 self.stop()
                 return
             while not self._alive.wait(self._tick_s) and not self._loop.is_closed():
-                if self._stopped.is_set():
+                if self._stopped:
                     return
                 self._look(at_stack=True)  # each time, as several processes may block the loop in one turn
             self._look()  # so that the next interval is one tick long
 
     def _answer(self) -> None:
         self._alive.set()
-        if not self._stopped.is_set():
+        if not self._stopped:
             self._blocks.loop_turned()
 
     def _is_late(self) -> bool:

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 import secrets
 from contextlib import suppress
 from urllib.parse import urlencode
@@ -33,7 +34,8 @@ class SchemaHost(StoreHost):
     def __init__(self, url: str) -> None:
         super().__init__("postgresql")
         self._schema = f"quorate_demo_{secrets.token_hex(6)}"
-        self._url = self._address = f"{url.strip()}{'&' if '?' in url else '?'}schema={self._schema}"
+        url = re.sub(r"#[^@]*$", "", url.strip())  # a fragment would hide the parameter
+        self._url = self._address = f"{url}{'&' if '?' in url else '?'}schema={self._schema}"
         self._parts = read_url(self._url)
         assert self._parts.schemas == (self._schema,)
         self.where = f"a temporary schema, {self._parts.where}"
