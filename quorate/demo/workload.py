@@ -73,6 +73,7 @@ class Demo(Workload):
         self.held_s: dict[str, float] = {}  # by name: when its latest claim began
         self.released_s: dict[tuple[str, str], float] = {}  # by node and name
         self.released_while_valid = 0
+        self.deaths_are_seen = False  # by the other nodes, and possibly before the harness sees them
         self.highest: dict[str, int] = {}  # by counter: the highest fence that the device has seen
 
     # -- counters, on a node -------------------------------------------------------------------------------
@@ -183,10 +184,10 @@ class Demo(Workload):
         context.note(node, "released", name, {"fence": self.held[node].pop(name), "owner": node}, at_s=at_s)
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
-        """The claims of a killed node end at the signal. With SQLite, other nodes see its death before the harness does."""
+        """The claims of a killed node end now, when its process is certainly gone; at the signal if `deaths_are_seen`."""
         if event.kind == "killed":
             for name in list(self.held[event.node]):
-                self.release(context, event.node, name, event.at_s)
+                self.release(context, event.node, name, event.at_s if self.deaths_are_seen else context.now)
 
     def write(self, context: RunContext, key: str, fence: int, node: str) -> bool:
         """The device outside of the cluster: refuses a write if it has seen a higher fence. Returns whether it accepts."""

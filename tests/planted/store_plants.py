@@ -196,7 +196,7 @@ def fence_repeats() -> Planted:
 
 def watch_misses_a_snapshot() -> Planted:
     """When a snapshot takes the place of the state, watches are not told of what it skipped."""
-    return patch.object(store_client, "differences", lambda before, after, revision: [])
+    return patch.object(store_client, "differences", lambda before, after, revision, since: [])
 
 
 # -- sessions --------------------------------------------------------------------------------------------------

@@ -168,7 +168,8 @@ async def test_nodes_that_stop_together_do_not_wait_for_each_other(sim, topology
     await asyncio.gather(first, sim.stop("n2"))
     assert sim.now - began < 0.1
     await sim.boot("n3")
-    assert await sim.call("n3", Text.add, "b") == "ab" and not caplog.text
+    assert await sim.call("n3", Text.add, "b") == "ab"
+    assert all("it may be stopping" in text for text in caplog.messages)  # a dial can cross the other's stop
 
 
 @pytest.mark.parametrize("topology", [LINKED, NONE])
