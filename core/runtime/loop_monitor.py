@@ -43,13 +43,28 @@ class Call(NamedTuple):
     module: str
 
 
-def calls_of(frame: FrameType | None) -> list[Call]:
-    """The stack, innermost call first. It does not read source files, because other threads would run in the meantime."""
-    calls = []
-    while frame is not None:
-        calls.append(Call(id(frame), frame.f_code, frame.f_lineno, str(frame.f_globals.get("__name__"))))
-        frame = frame.f_back
-    return calls
+def frames_of(thread: int) -> list[FrameType]:
+    """The stack of a thread, innermost frame first.
+
+    Python 3.11 may collect garbage while it makes a frame's object. The thread then runs on, and freed memory is read.
+    """
+    pause = sys.version_info < (3, 12) and gc.isenabled()
+    if pause:
+        gc.disable()
+    try:
+        frames, frame = [], sys._current_frames().get(thread)
+        while frame is not None:
+            frames.append(frame)
+            frame = frame.f_back
+        return frames
+    finally:
+        if pause:
+            gc.enable()
+
+
+def calls_of(frames: Sequence[FrameType]) -> list[Call]:
+    """It does not read source files, because other threads would run in the meantime."""
+    return [Call(id(one), one.f_code, one.f_lineno, str(one.f_globals.get("__name__"))) for one in frames]
 
 
 class RealLoopMonitor:
@@ -112,7 +127,7 @@ class RealLoopMonitor:
         while not self._running.acquire(timeout=self._tick_s):
             # If this thread itself woke up late, the code that blocks the loop probably held the interpreter lock.
             late, now = self._is_late(), self._clock.monotonic()
-            if not late and self._blocks.rests(sys._current_frames().get(self._watched), now):
+            if not late and self._blocks.rests(len(frames_of(self._watched)), now):
                 self._computed, self.tick = self._computed_s(), now
                 continue
             self._look(at_stack=late)
@@ -143,7 +158,7 @@ class RealLoopMonitor:
         # Another thread had the interpreter lock, another program had the CPU, or this program was suspended.
         if idle:
             self._late = (*self._late[1 - LATE_LIMIT :], (self.tick, now))
-        calls = [] if idle else calls_of(sys._current_frames().get(self._watched))
+        calls = [] if idle else calls_of(frames_of(self._watched))
         if calls and at_stack:
             self._seen = (now, _own_calls(calls))
         self._blocks.sample(calls, self.tick, now, computed - self._computed if late else 0.0)
@@ -189,17 +204,14 @@ class BlockReporter:
         # A timer that ends only if the loop turns while no check comes.
         self._marker: asyncio.TimerHandle | None = self._loop.call_later(2 * tick_s, self._unmark)
 
-    def rests(self, frame: FrameType | None, now: float) -> bool:
+    def rests(self, depth: int, now: float) -> bool:
         """Whether the loop runs no callback and has nothing to report, so that a check need not wake it."""
-        if frame is None or self._marker is None or self._last is not None or self._longest is not None:
+        if self._marker is None or self._last is not None or self._longest is not None:
             return False
-        if self._depth == sys.maxsize or self._loop.is_closed():
+        if not 0 < depth <= self._depth < sys.maxsize or self._loop.is_closed():
             return False
-        for _ in range(self._depth):
-            if (frame := frame.f_back) is None:
-                self._rested_at = now
-                return True
-        return False
+        self._rested_at = now
+        return True
 
     def sample(self, calls: list[Call], before: float, now: float, unseen_s: float) -> None:
         """Called by the monitor's thread, with the loop's stack, which is empty if the program was paused since `before`.

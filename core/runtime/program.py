@@ -9,11 +9,12 @@ import importlib
 import os
 import sys
 import threading
-import traceback
 from contextlib import suppress
 from functools import reduce
 from types import FrameType, ModuleType
 from typing import Any, NamedTuple
+
+from .loop_monitor import frames_of
 
 IN_CHILD = "QUORATE_CHILD"  # in the environment
 SCRIPT = "__mp_main__"  # the name of the main script in a child, ours or one of `multiprocessing`
@@ -36,16 +37,16 @@ def may_start_node() -> bool:
     return not in_child()
 
 
-def _module_frames(frame: FrameType | None) -> list[FrameType]:
+def _module_frames(thread: int) -> list[FrameType]:
     """The top levels of the modules that a thread runs, outermost first."""
-    frames = [] if frame is None else [one for one, _ in traceback.walk_stack(frame)]
+    frames = frames_of(thread)
     return [
         one for one in reversed(frames) if one.f_code.co_name == "<module>" and "__file__" in one.f_globals
     ]
 
 
 def _script_frame() -> FrameType | None:
-    frames = _module_frames(sys._current_frames().get(threading.main_thread().ident or 0))
+    frames = _module_frames(threading.main_thread().ident or 0)
     return next((one for one in reversed(frames) if one.f_globals.get("__name__") in MAIN), None)
 
 
@@ -57,7 +58,7 @@ class Origin(NamedTuple):
 
     @classmethod
     def here(cls) -> "Origin":
-        names = [str(one.f_globals.get("__name__")) for one in _module_frames(sys._getframe())]
+        names = [str(one.f_globals.get("__name__")) for one in _module_frames(threading.get_ident())]
         script = _script_frame()
         return cls(
             next((one for one in names if one not in MAIN), ""), 0 if script is None else script.f_lineno

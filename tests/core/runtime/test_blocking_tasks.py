@@ -6,6 +6,7 @@ Most tests take the samples themselves, on a manual clock, in place of the monit
 import asyncio
 import sys
 import time
+import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 
@@ -32,7 +33,10 @@ class Watch:
         self.clock.skip(after_s)
         for reporter in self.reporters:
             reporter.sample(
-                [] if paused else calls_of(sys._getframe(1)), before, self.clock.monotonic(), unseen_s
+                [] if paused else calls_of([one for one, _ in traceback.walk_stack(sys._getframe(1))]),
+                before,
+                self.clock.monotonic(),
+                unseen_s,
             )
 
     def block(self) -> None:
