@@ -46,6 +46,7 @@ def test_a_run_on_postgresql_lasts_until_it_has_had_each_fault_of_the_database()
 @pytest.mark.parametrize(("taken_s", "outcome"), [(1.9, "invalid"), (2.1, "valid")])
 def test_the_claims_of_a_killed_node_end_at_the_kill_however_late_the_demo_hears_of_it(taken_s, outcome):
     context, demo = HarnessContext(Layout({}, 0.0, 0, 0), None), Demo()
+    demo.deaths_are_seen = True  # as with SQLite
     demo.hold(context, "n1", "name", 1, 1.0)
     demo.hold(context, "n2", "name", 2, taken_s)
     demo.happened(context, SimEvent(2.0, "killed", "n1", ""))
