@@ -115,7 +115,7 @@ class Guard:
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - {signal.SIGCHLD})
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self._take_charge()
-        if not _exists(self._node):  # its watchdog may have found the roll empty
+        if not process_exists(self._node):  # its watchdog may have found the roll empty
             return
         groups, group = os.pipe()
         if not (guard := os.fork()):
@@ -203,7 +203,7 @@ class Guard:
             while order := os.read(self._orders, ORDER.size):
                 self._deadline, self._stops = ORDER.unpack(order)
             return EXPIRED
-        if at >= self._deadline or not _exists(self._node):
+        if at >= self._deadline or not process_exists(self._node):
             return EXPIRED
         return "" if os.getppid() == self._backstop else UNGUARDED
 
@@ -212,7 +212,7 @@ class Guard:
             os.write(self._report, b"%s %d\n" % (why.encode(), code))
 
 
-def _exists(process: int) -> bool:
+def process_exists(process: int) -> bool:
     try:
         os.kill(process, 0)
     except OSError as error:

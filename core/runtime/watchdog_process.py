@@ -16,6 +16,7 @@ from collections.abc import Callable
 from math import ceil
 
 from .fork_guard import FORK_GUARD
+from .guard import process_exists
 from .lifelines import ROLL
 
 _ROLL = "QUORATE_ROLL"  # in the environment: its descriptor
@@ -122,15 +123,8 @@ def last_line_of(parent: int, meanwhile: Callable[[bytes], object] = lambda line
 
 
 def _lives(parent: int) -> bool:
-    return os.getppid() == parent or (sys.platform != "linux" and _exists(parent))  # a debugger may adopt it
-
-
-def _exists(process: int) -> bool:
-    try:
-        os.kill(process, 0)
-    except OSError as error:
-        return not isinstance(error, ProcessLookupError)
-    return True
+    # Outside of Linux, a debugger may adopt this process.
+    return os.getppid() == parent or (sys.platform != "linux" and process_exists(parent))
 
 
 def exit_after(seconds: float) -> None:
