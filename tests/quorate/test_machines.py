@@ -20,7 +20,7 @@ from .node_in_thread import COOKIE
 
 MEMBERS = 10  # in each of these processes
 PROCESSES = 5
-PATIENCE_S = 280.0
+PATIENCE_S = 120.0
 
 PROGRAM = """
 import asyncio, contextlib, sys
@@ -54,7 +54,7 @@ async def main(cluster: list[str], count: int, call_s: float) -> None:
             for _ in range(count)
         ]
         for node in nodes:
-            await node.ready(timeout_s=280)
+            await node.ready()
         print("ready", flush=True)
         while True:
             for node in nodes:
@@ -153,7 +153,6 @@ def machines(place: Path) -> Iterator[Machines]:
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.timeout(900)  # it needs a minute of processor time
 def test_a_fourth_machine_replaces_one_whose_disk_is_gone_while_fifty_members_work(tmp_path: Path) -> None:
     with machines(tmp_path) as found:
         for number in range(3):
