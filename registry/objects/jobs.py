@@ -12,12 +12,11 @@ from inspect import (
 from typing import Any, TypeVar
 from zoneinfo import ZoneInfo
 
-from cronsim import CronSimError
-
 from quorate.core import ConfigError
 from quorate.core.runtime.program import Origin
 from quorate.registry.records.keys import encode_name
 
+from .crontab import check_expression
 from .functions import job_class
 from .schedule import Cron, Missed, Period, Schedule, job_arguments
 
@@ -67,14 +66,8 @@ def cron(
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
-    try:
-        schedule = Cron(missed, repeat, str(tz), expression)
-        schedule.after(0.0)
-    except (CronSimError, StopIteration) as error:
-        raise ValueError(f"invalid cron expression {expression!r}: {error}") from None
-    except (KeyError, ValueError):
-        raise ValueError(f"unknown time zone {str(tz)!r}") from None
-    return _scheduled(schedule, name)
+    check_expression(expression, str(tz))
+    return _scheduled(Cron(missed, repeat, str(tz), expression), name)
 
 
 def _scheduled(schedule: Schedule, singleton: str | None) -> Callable[[F], F]:

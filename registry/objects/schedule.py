@@ -16,12 +16,11 @@ from inspect import (
 )
 from math import floor
 from typing import Any, Literal, Protocol
-from zoneinfo import ZoneInfo
-
-from cronsim import CronSim
 
 from quorate.core import Clock, current_log, sleep
 from quorate.registry.logs import LOGGER
+
+from .crontab import time_after, zone_of
 
 Missed = Literal["skip", "once", "all"]
 
@@ -89,9 +88,7 @@ class Cron(Schedule):
     expression: str
 
     def after(self, time: float) -> float:
-        # In the hour that is repeated when summer time ends, the first results may be those of its first half.
-        found = CronSim(self.expression, datetime.fromtimestamp(time, ZoneInfo(self.zone)))
-        return next(at for one in found if (at := one.timestamp()) > time)
+        return time_after(self.expression, self.zone, time)
 
     @property
     def times(self) -> str:
@@ -250,7 +247,7 @@ async def run_job(
         times.ran(at, clock.wall())
         if kept and not schedule.repeat:
             await memory.set_job_done(job, times.recorded)
-        time = (datetime.fromtimestamp(at, ZoneInfo(schedule.zone)),) if takes_time else ()
+        time = (datetime.fromtimestamp(at, zone_of(schedule.zone)),) if takes_time else ()
         try:
             await apart(partial(method, *time))
         except Interrupted:
