@@ -234,6 +234,8 @@ class SimLog:
 
     engine = "postgresql"
     where = WHERE
+    proves_deaths = False
+    detects_restores = True
 
     def __init__(self, server: DatabaseServer, node: str, clock: Clock) -> None:
         self.node = node
