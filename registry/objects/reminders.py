@@ -11,10 +11,27 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from heapq import heapify, heappop, heappush
+from inspect import isawaitable
 from itertools import count
 from math import floor, inf
+from typing import Any
 
-from quorate.core import Backlog, Clock, Exit, Timer, TooLarge, backoff_s, pack, slices, unpack
+from quorate.core import (
+    Backlog,
+    Clock,
+    DecodeError,
+    Exit,
+    Timer,
+    TooLarge,
+    backoff_s,
+    call_method,
+    current_log,
+    pack,
+    slices,
+    unpack,
+)
+from quorate.core.servers.replies import for_the_caller
+from quorate.registry.logs import LOGGER
 from quorate.registry.states.owned import Owned, Pending
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
@@ -318,3 +335,24 @@ class Reminders:
                 due.append(Due(self, reminder))
         self._backlog.add(self._deliver, due)
         self._arm()
+
+
+async def remind(server: Any, delivery: Due) -> None:
+    async def call(reminder: Reminder) -> bool:
+        try:
+            method = server._quorate_methods[reminder.method]
+            args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
+        except (KeyError, DecodeError) as error:  # another version of the class may have set it
+            current_log(LOGGER).error(
+                "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
+            )
+            return False
+        try:
+            if isawaitable(result := call_method(method, server, args, {})):
+                await result
+        except BaseException as error:
+            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
+                raise
+        return True
+
+    await delivery.handle(call)
