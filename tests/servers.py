@@ -12,7 +12,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl")
+REQUIRED = ("initdb", "postgres", "pgbouncer", "redis-server", "etcd", "openssl", "chromium")
 POSTGRES_USER = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root
 
 
