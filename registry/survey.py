@@ -17,7 +17,7 @@ from quorate.hashing import Ring
 from .objects.singleton import Singleton
 from .placement.controller import Controller
 from .placement.forecast import forecast
-from .records.keys import decode_name, holds_singletons, is_partition
+from .records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
 from .records.timeline import Change, Reason
 from .singletons.host import Host
@@ -42,10 +42,15 @@ class Survey:
         self._controller = controller
 
     async def census(self) -> dict[str, Any]:
-        """Count the singletons and the partitions of entities: in all, by their state, and by their node."""
+        """Count the singletons and the partitions of entities: in all, by their state, and by their node.
+
+        `states` and `nodes` count both. `partition_states` and `partition_nodes` say how many of these are partitions.
+        """
         kinds: Counter[str] = Counter()
         states: Counter[str] = Counter()
         nodes: Counter[str] = Counter()
+        partition_states: Counter[str] = Counter()
+        partition_nodes: Counter[str] = Counter()
         restarting: list[float] = []
         changes_of, since = self.directory.timeline.changes, self._host.site.clock.wall() - OFTEN_S
         async for some in slices(self._all(), AT_ONCE):
@@ -53,8 +58,10 @@ class Survey:
                 kinds["partitions" if is_partition(name) else "singletons"] += 1
                 state, node, _ = condition(self.directory, name, placed)
                 states[state] += 1
+                partition_states[state] += is_partition(name)
                 if node is not None:
                     nodes[node] += 1
+                    partition_nodes[node] += is_partition(name)
                 if state != FAILING and (changes := changes_of.get(placed)) and changes[-1].restarts >= OFTEN:
                     crashes = [one.at for one in changes if one.node is None and one.reason is Reason.EXITED]
                     if len(crashes) >= OFTEN and crashes[-OFTEN] > since:
@@ -64,6 +71,8 @@ class Survey:
             "partitions": kinds["partitions"],
             "states": {state: states[state] for state in _URGENCY},
             "nodes": dict(nodes),
+            "partition_states": dict(partition_states),
+            "partition_nodes": dict(partition_nodes),
             "restarting": {"count": len(restarting), "until": max(restarting, default=0.0)},
         }
 
@@ -72,9 +81,10 @@ class Survey:
     ) -> dict[str, Any]:
         """List some of the singletons whose owner, state or (with `names`) name contains `text`.
 
-        `order` is "changed" (the latest first), "name" or "state" (the most urgent first).
+        `order` is "changed" (the latest first), "name" or "state" (the most urgent first). Partitions of entities follow the
+        singletons, or those that are as urgent. `total` counts both.
         """
-        text, runs = text.lower(), []
+        text, runs, partitions = text.lower(), [], 0
         encoded = text.encode(errors="replace")
         async for some in slices(self._all(), AT_ONCE):
             run = []
@@ -88,13 +98,15 @@ class Survey:
                     continue
                 changes = self.directory.timeline.changes.get(placed)
                 since = changes[-1].at if changes else 0.0
-                run.append((-since if order == "changed" else _URGENCY[state] * (order == "state"), name))
+                partitions += (partition := is_partition(name))
+                urgency = _URGENCY[state] * (order == "state")
+                run.append((urgency, partition, -since * (order == "changed"), name))
             runs.append(sorted(run))
-        found: list[tuple[float, bytes]] = []
+        found: list[tuple[int, bool, float, bytes]] = []
         async for part in slices(islice(heapq.merge(*runs), offset + limit), AT_ONCE):
             found += part
-        rows = [self.row(name) for _, name in found[offset:]]
-        return {"total": sum(map(len, runs)), "rows": [row for row in rows if row is not None]}
+        rows = [row for *_, name in found[offset:] if (row := self.row(name)) is not None]
+        return {"total": sum(map(len, runs)), "partitions": partitions, "rows": rows}
 
     def row(self, name: bytes) -> dict[str, Any] | None:
         """Describe one singleton, or return None if there is none with this name."""
@@ -170,9 +182,10 @@ class Survey:
                     continue
                 move = moves.setdefault(
                     (one.assigned, goal),
-                    {"from": one.assigned, "to": goal, "count": 0, "pinned": 0, "names": []},
+                    {"from": one.assigned, "to": goal, "count": 0, "partitions": 0, "pinned": 0, "names": []},
                 )
                 move["count"] += len(inside)
+                move["partitions"] += is_partition(one.name) and not holds_singletons(one.name)
                 move["pinned"] += len(inside) * (one.pin is not None and one.pin == one.assigned)
                 move["names"] += map(shown, islice(inside, EXAMPLES - len(move["names"])))
         return {"moves": sorted(moves.values(), key=lambda move: -move["count"])}
@@ -193,8 +206,10 @@ class Survey:
 
 
 def shown(name: bytes) -> str:
-    """An encoded name as text."""
+    """An encoded name as text. That of a partition cannot be mistaken for the key of an entity."""
     term = decode_name(name)
+    if isinstance(term, PartitionName):
+        return f"partition {term.number} of {term.kind}"
     return term if isinstance(term, str) else repr(term)
 
 
