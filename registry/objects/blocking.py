@@ -12,7 +12,6 @@ from collections.abc import Callable
 from datetime import datetime
 from inspect import isasyncgen, isawaitable, iscoroutinefunction, isgenerator, unwrap
 from typing import Any, NamedTuple
-from zoneinfo import ZoneInfo
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
@@ -25,6 +24,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, encode_name
 
 from .children import ChildFailed, environment_of
+from .crontab import zone_of
 from .schedule import Interrupted, call_job
 from .singleton import Singleton
 
@@ -250,7 +250,7 @@ def _call(function: Callable[..., object], run: Run, parent: Parent) -> None:
         if run.at is None:
             result = function(own)
         else:
-            result = call_job(function, datetime.fromtimestamp(run.at[0], ZoneInfo(run.at[1])), own)
+            result = call_job(function, datetime.fromtimestamp(run.at[0], zone_of(run.at[1])), own)
         if isawaitable(result) or isgenerator(result) or isasyncgen(result):
             advice = (
                 "A decorator has wrapped this `async def` in a plain `def`. Use one whose wrapper is an `async def`"

@@ -52,7 +52,7 @@ def loop_class(function: Callable[..., Any], name: object) -> type[Function]:
     async def run(self: Function) -> None:
         await (self._quorate_in_child().run(None) if self._quorate_blocks else function(self))
 
-    return _class_of(function, name, Origin.here(), run=run)
+    return class_of(function, name, Origin.here(), run=run)
 
 
 def job_class(
@@ -74,12 +74,10 @@ def job_class(
         else function.__module__
     )
     name = name or f"{module}.{function.__qualname__}"
-    return _class_of(function, name, origin, _job=job, _quorate_name=name)
+    return class_of(function, name, origin, _job=job, _quorate_name=name)
 
 
-def _class_of(
-    function: Callable[..., Any], name: object, origin: Origin, **members: object
-) -> type[Function]:
+def class_of(function: Callable[..., Any], name: object, origin: Origin, **members: object) -> type[Function]:
     members |= {key: getattr(function, key) for key in ("__module__", "__qualname__", "__doc__")}
     members |= {
         "_quorate_only_one": name,

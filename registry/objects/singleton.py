@@ -11,14 +11,12 @@ from inspect import isawaitable, iscoroutinefunction, signature
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin
 
 from quorate.core import (
-    DecodeError,
     Exit,
     Exports,
     Factory,
     GenServer,
     ProcessControl,
     Ref,
-    call_method,
     current_log,
     method_name,
 )
@@ -31,7 +29,7 @@ from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
 from .children import Children
-from .reminders import Due, Reminder, Reminders, first_time
+from .reminders import Reminder, Reminders, first_time, remind
 from .schedule import Schedule, Work, apart, run_job, schedules_of
 from .versions import marked, upgraded
 
@@ -230,7 +228,7 @@ class Singleton(GenServer, Generic[State]):
         own: dict[str, Callable[..., Any]] = {
             MESSAGE: _message,
             RECONCILE: _reconcile,
-            REMINDER: _remind,
+            REMINDER: remind,
         }
         cls._quorate_set_methods({**methods, **own})
 
@@ -486,27 +484,6 @@ def _needed_arguments(method: Callable[..., object]) -> tuple[str, ...]:
 
 def _message(server: Singleton[Any], message: object) -> object:
     return server.handle_info(message)
-
-
-async def _remind(server: Singleton[Any], delivery: Due) -> None:
-    async def call(reminder: Reminder) -> bool:
-        try:
-            method = server._quorate_methods[reminder.method]
-            args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
-        except (KeyError, DecodeError) as error:  # another version of the class may have set it
-            current_log(LOGGER).error(
-                "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
-            )
-            return False
-        try:
-            if isawaitable(result := call_method(method, server, args, {})):
-                await result
-        except BaseException as error:
-            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
-                raise
-        return True
-
-    await delivery.handle(call)
 
 
 async def _reconcile(
