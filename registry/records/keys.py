@@ -2,6 +2,7 @@
 
     n/<name>   [pid, metadata, attempt]                   in the session of the owner's node
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
+    rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
@@ -9,7 +10,7 @@
     sc/<name>  its last checkpoint                        durable, written by owners
     sf/<name>  why it does not start                      in the session of the node that tries
     sh/<name>  its last owner, and missing states         durable, written by owners
-    sj/<name>  until when its periodic jobs have run      durable, written by owners
+    sj/<name>  the records of its periodic jobs           durable; see `job_records.py`
     sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte;
                also the states that wait for their `reconcile` (see `shards/merges.py`)
@@ -37,6 +38,7 @@ from quorate.hashing import hash64
 
 NAMES = b"n/"
 RUNS = b"r/"
+SCHEDULED = b"rj/"
 MEMBERS = b"m/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"

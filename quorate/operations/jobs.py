@@ -1,0 +1,37 @@
+"""The node's side of `quorate jobs`."""
+
+from collections.abc import Callable
+from dataclasses import fields
+from datetime import datetime
+from typing import Any
+
+from quorate.core import ProcessNode
+from quorate.registry import Jobs, JobStatus, SingletonError
+
+
+def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
+    """Add "jobs" and "change_job" to a node, whose `Jobs` exist once it is open."""
+
+    async def page(args: Any) -> object:
+        prefix, after = args
+        found, after = await jobs().page(str(prefix), after)
+        return {"jobs": [plain_job(one) for one in found], "after": after}
+
+    async def change(args: Any) -> object:
+        action, singleton, job = args
+        own = jobs()
+        actions = {"run": own.run_now, "pause": own.pause, "resume": own.resume, "reset": own.reset}
+        if action not in actions:
+            raise SingletonError(f"a job cannot {action!r:.100}; use {', '.join(actions)}")
+        return [plain_job(one) for one in await actions[action](singleton, job)]
+
+    node.admin.add("jobs", page)
+    node.admin.add("change_job", change)
+
+
+def plain_job(status: JobStatus) -> dict[str, object]:
+    """A status as plain values, with its times in ISO 8601."""
+    values = {one.name: getattr(status, one.name) for one in fields(status)}
+    name = status.singleton if isinstance(status.singleton, str) else repr(status.singleton)
+    times = {key: value.isoformat() for key, value in values.items() if isinstance(value, datetime)}
+    return values | times | {"singleton": name, "failed": status.failed, "late": status.late}
