@@ -1,15 +1,16 @@
 """What the answers of the nodes say about their cluster: which nodes are well, and the sentence that sums it up. Pure."""
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any
 
 from quorate.cluster_store import REPLICATED
 from quorate.operations.engines import IN_DATABASE
 
+from .alarms import judged, phrases
+from .node_names import short_names
 from .peers import TOO_OLD
 
 RECENT_S = 3600.0  # for which a lost node is mentioned, unless it is a voter
@@ -17,6 +18,17 @@ STALLED_S = 3.0  # without a commit, while writes wait
 LISTED = 3  # nodes in a sentence
 
 OK, WARNING, CRITICAL = "ok", "warning", "critical"
+PLAIN = "plain"  # the level of a row that is neither well nor a trouble
+
+_VITALS = (
+    "loop_delay_s",
+    "fsync_p99_s",
+    "memory_bytes",
+    "log_bytes",
+    "snapshot_bytes",
+    "snapshot_index",
+    "free_disk_bytes",
+)
 
 Pulse = Mapping[str, Any]
 
@@ -58,10 +70,7 @@ class Cluster:
 
     @cached_property
     def short_names(self) -> dict[str, str]:
-        """For each node, the first part of its name that no other node has."""
-        parts = {node: _parts(node) for node in self.nodes}
-        uses = Counter(part for some in parts.values() for part in set(some))
-        return {node: next((part for part in some if uses[part] == 1), node) for node, some in parts.items()}
+        return short_names(self.nodes)
 
     def short(self, node: str) -> str:
         return self.short_names.get(node, node)
@@ -79,6 +88,45 @@ class Cluster:
         if silent or (pulse is not None and not pulse["session"]):
             return "suspect"
         return next((state for state in ("draining", "cordoned") if member and member[state]), "member")
+
+    def level(self, node: str) -> str:
+        """How the state of a node is to be taken. Nodes without a vote come and go, so the loss of one is only mentioned."""
+        state = self.state(node)
+        if state == "lost":
+            return CRITICAL if node in self.voters or node not in self.facts["lost"] else PLAIN
+        return {"member": OK, "cordoned": PLAIN}.get(state, WARNING)
+
+    def summary(self, node: str) -> dict[str, Any]:
+        """What a node is, and what it has. `owned` includes its `partitions`."""
+        pulse, unreached, census = self.pulses.get(node), self.unreached(node), self.facts["census"]
+        other = "node" if self.in_database else "no vote"
+        return {
+            "node": node,
+            "state": self.state(node),
+            "level": self.level(node),
+            "role": "leader" if node == self.source["leader"] else "voter" if node in self.voters else other,
+            "owned": census["nodes"].get(node, 0),
+            "partitions": census.get("partition_nodes", {}).get(node, 0),
+            "problem": None if unreached else self.problems.get(node) or (pulse and pulse["why"]) or None,
+            "unreached": unreached,
+        }
+
+    def row(self, node: str) -> dict[str, Any]:
+        """The `summary` of a node, with its figures and their alarms."""
+        member, pulse = self.facts["members"].get(node, {}), self.pulses.get(node, {})
+        vitals, source = pulse.get("vitals", {}), self.source
+        committed = max(one["committed"] for one in (source, *self.pulses.values()))
+        skew_s = 0.0 if node == source["node"] else source["skews"].get(node)
+        if skew_s is None and source["node"] in pulse.get("skews", ()):
+            skew_s = -pulse["skews"][source["node"]]
+        figures = {field: vitals.get(field) for field in _VITALS} | {
+            "version": member.get("version") or None,
+            "zone": member.get("zone") or None,
+            "session_left_s": pulse.get("session_left_s"),
+            "behind": committed - pulse["applied"] if pulse else None,
+            "skew_s": skew_s,
+        }
+        return judged(self.summary(node) | figures)
 
     def unreached(self, node: str) -> str | None:
         """Why only the database tells of a node that is alive."""
@@ -100,8 +148,11 @@ class Cluster:
             self.pulses.get(one, {}).get("hears", {}).get(other, "yes") == "yes" for one, other in pairs
         )
 
-    def status(self, utc_offset_s: int) -> dict[str, str]:
-        """The level, and the sentence: "2 of 3 voters; 41 singletons, all owned; b lost 02:58:10, 12 moved"."""
+    def status(self, utc_offset_s: int, rows: Sequence[Mapping[str, Any]] = ()) -> dict[str, str]:
+        """The level, and the sentence: "2 of 3 voters; 41 singletons, all owned; b lost 02:58:10, 12 moved".
+
+        `rows` are the singletons or processes of the view. Their figures are measured only while they are shown.
+        """
         if not self.source["session"]:
             why = self.source["why"] or "it has no session"
             if self.in_database:
@@ -114,6 +165,9 @@ class Cluster:
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
         parts = [self._majority(), self._singletons(), *self._troubles(utc_offset_s)]
+        judged_rows = [(node, self.row(node)) for node in self.nodes]
+        judged_rows += [(row["name"] or row["class"], row) for row in rows]
+        parts += [(text, False) for text in phrases(judged_rows, self.listed)]
         if self.stalled_s:
             text = f"Nothing has been committed for {self.stalled_s:.0f} s, although writes wait"
             return {"level": CRITICAL, "text": "; ".join([text, *(text for text, _ in parts)])}
@@ -139,25 +193,35 @@ class Cluster:
 
     def _singletons(self) -> tuple[str, bool]:
         census = self.facts["census"]
-        text = counted(census["singletons"], "singleton")
-        if census["partitions"]:
-            text += f" and {counted(census['partitions'], 'partition')} of entities"
-        states = census["states"]
-        doubtful = sum(count for node, count in census["nodes"].items() if not self.works(node))
+        text = placed(census["singletons"] + census["partitions"], census["partitions"])
+        states, of_partitions = census["states"], census.get("partition_states", {})
+
+        def some(count: int, partitions: int) -> str | None:
+            if not count:
+                return None
+            return placed(count, partitions, "") if of_partitions and census["partitions"] else f"{count:,}"
+
+        def in_state(state: str) -> str | None:
+            return some(states[state], of_partitions.get(state, 0))
+
+        doubtful = [self.summary(node) for node in census["nodes"] if not self.works(node)]
+        restarting = census["restarting"]["count"] * (self.now < census["restarting"]["until"])
         troubles = {
-            "failing": states["failing"],
-            "without an owner": states["waiting"],
-            "on a suspect node": doubtful,
-            "restarting often": census["restarting"]["count"] * (self.now < census["restarting"]["until"]),
+            "failing": in_state("failing"),
+            "without an owner": in_state("waiting"),
+            "on a suspect node": some(
+                *(sum(row[key] for row in doubtful) for key in ("owned", "partitions"))
+            ),
+            "restarting often": f"{restarting:,}" if restarting else None,
         }
         facts = [
-            f"{count:,} {what}" for what, count in (troubles | {"paused": states["paused"]}).items() if count
+            f"{count} {what}" for what, count in (troubles | {"paused": in_state("paused")}).items() if count
         ]
         if not facts and census["nodes"]:
             facts = ["all owned"]
-        return ", ".join([text, *facts, *[f"{states['moving']:,} moving"] * bool(states["moving"])]), not any(
-            troubles.values()
-        )
+        if moving := in_state("moving"):
+            facts.append(f"{moving} moving")
+        return ", ".join([text, *facts]), not any(troubles.values())
 
     def _troubles(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
         by_state: dict[str, list[str]] = {}
@@ -175,11 +239,12 @@ class Cluster:
             key=lambda node: -losses[node]["at"],
         )
         for node in lost[:LISTED]:
-            at, moved = losses[node]["at"], losses[node]["moved"]
+            at, count, partitions = losses[node]["at"], losses[node]["moved"], losses[node].get("partitions")
+            moved = placed(count, partitions, "") if partitions else f"{count:,}"
             text = f"{self.short(node)} {losses[node]['kind']} {time_of(at, self.now, utc_offset_s)}"
-            yield text + f", {moved:,} moved" * bool(moved), node not in self.voters
+            yield text + f", {moved} moved" * bool(count), self.level(node) != CRITICAL
         if len(lost) > LISTED:
-            yield f"{len(lost) - LISTED} more lost", True
+            yield f"{len(lost) - LISTED} more lost", CRITICAL not in map(self.level, lost)
         for node, peers in self._unheard().items():
             yield f"{self.short(node)} does not hear {self.listed(peers)}", False
         for state in ("draining", "cordoned"):
@@ -205,7 +270,7 @@ class Cluster:
         """Put an event of the journal into words. `names` are those of its first singletons."""
         kind, node, count = event["kind"], event["node"], event["count"]
         who, to = self.short(node or ""), self.listed(event["to"])
-        what = names[0] if count == 1 and names else counted(count, "singleton")
+        what = names[0] if count == 1 and names else placed(count, event.get("partitions", 0))
         text = {
             "joined": f"{who} joined",
             "left": f"{who} left",
@@ -226,19 +291,18 @@ class Cluster:
             "reason": "the cluster keeps trying" if kind == "failed" else self.shortened(event["reason"]),
             "names": names if count > 1 else [],
             "count": count,
+            "partitions": event.get("partitions", 0),
         }
-
-
-@lru_cache(maxsize=4096)
-def _parts(node: str) -> tuple[str, ...]:
-    """The application, the machine without its domain, and the address."""
-    app, _, address = node.partition("@")
-    host = address.rpartition(":")[0]
-    return app, host.partition(".")[0] if host[:1].isalpha() else host, address
 
 
 def counted(count: int, thing: str) -> str:
     return f"{count:,} {thing}{'s' * (count != 1)}"
+
+
+def placed(count: int, partitions: int, of: str = " of entities") -> str:
+    """Words for `count` things with an owner, of which some are partitions: "3 singletons and 877 partitions of entities"."""
+    singletons = [counted(count - partitions, "singleton")] * (count > partitions or not partitions)
+    return " and ".join(singletons + [counted(partitions, "partition") + of] * bool(partitions))
 
 
 def time_of(at: float, now: float, utc_offset_s: int) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from .cluster import CRITICAL, OK, WARNING, Cluster, counted
+from .cluster import CRITICAL, OK, WARNING, Cluster, counted, placed
 
 Check = tuple[str, str]
 """A level, and a sentence."""
@@ -72,11 +72,11 @@ def _singletons(cluster: Cluster, node: str, moves: Sequence[Mapping[str, Any]] 
         return
     if not moves:
         yield OK, f"{cluster.short(node)} owns nothing."
-    if stranded := sum(move["count"] for move in moves if not move["to"]):
-        yield CRITICAL, f"{counted(stranded, 'singleton')} would stop, because no other node can take over."
+    if stranded := [move for move in moves if not move["to"]]:
+        yield CRITICAL, f"{_placed(stranded)} would stop, because no other node can take over."
     going = [move for move in moves if move["to"]]
     if going:
-        yield OK, f"{counted(sum(move['count'] for move in going), 'singleton')} would move to other nodes."
+        yield OK, f"{_placed(going)} would move to other nodes."
     if doubtful := [move["to"] for move in going if not cluster.works(move["to"])]:
         yield WARNING, f"Some would go to a suspect node: {cluster.listed(doubtful)}."
     if pinned := sum(move["pinned"] for move in going):
@@ -84,3 +84,7 @@ def _singletons(cluster: Cluster, node: str, moves: Sequence[Mapping[str, Any]] 
             WARNING,
             f"{pinned:,} of them {'is' if pinned == 1 else 'are'} pinned to this node, and would move anyway.",
         )
+
+
+def _placed(moves: Sequence[Mapping[str, Any]]) -> str:
+    return placed(sum(move["count"] for move in moves), sum(move["partitions"] for move in moves))

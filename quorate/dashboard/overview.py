@@ -11,9 +11,11 @@ from typing import Any
 from quorate.core import ConfigError, QuorateError, RemoteError
 from quorate.registry.survey import NEW_NODE
 
+from .alarms import judged
 from .cluster import CRITICAL, Cluster, Pulse, best_informed, counted
 from .drain import verdict
 from .names import Names
+from .node_names import node_called
 from .peers import FRESH_S, Peer, Peers
 from .query import Query
 
@@ -22,15 +24,6 @@ OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view o
 RUNNING_S = 0.9  # between questions about mailboxes and checkpoints
 ACTION_S = 45.0
 THE_STORE = "store"  # the `source` of a document that no node of the cluster has described
-_VITALS = (
-    "loop_delay_s",
-    "fsync_p99_s",
-    "memory_bytes",
-    "log_bytes",
-    "snapshot_bytes",
-    "snapshot_index",
-    "free_disk_bytes",
-)
 
 Document = dict[str, Any]
 
@@ -76,11 +69,13 @@ class Overview:
                 "nodes": {},
                 "data": None,
             }
+        data = await getattr(self, f"_view_{query.view}")(cluster, query)
+        measured = data["rows"] if data and query.view in ("singletons", "processes") else ()
         return head | {
-            "status": cluster.status(query.utc_offset_s),
+            "status": cluster.status(query.utc_offset_s, measured),
             "source": THE_STORE if cluster.source["node"] == self._observer else cluster.source["node"],
             "nodes": cluster.short_names,
-            "data": await getattr(self, f"_view_{query.view}")(cluster, query),
+            "data": data,
         }
 
     async def act(
@@ -122,7 +117,13 @@ class Overview:
                 raise RemoteError(error.type_name, self._names.text(error.text)) from None
         if action != "drain":
             return f"{action} {name}: done"
-        return f"{name} has handed over {counted(result['handed_over'], 'singleton')}; {len(result['left'])} could not move"
+        count = result["handed_over"]
+        what = (
+            f"{count:,} of its singletons and partitions"
+            if cluster.summary(node)["partitions"]
+            else counted(count, "singleton")
+        )
+        return f"{name} has handed over {what}; {len(result['left'])} could not move"
 
     async def aclose(self) -> None:
         await self._peers.close()
@@ -146,9 +147,7 @@ class Overview:
             often = (
                 query.view == "nodes" or node in self._voters or address in self._seeds or not self._voters
             )
-            answer = await self._peers[address].ask(
-                "pulse", query.view in ("nodes", "store"), fresh_s=FRESH_S if often else OTHERS_S
-            )
+            answer = await self._peers[address].ask("pulse", True, fresh_s=FRESH_S if often else OTHERS_S)
             if answer.current:
                 pulses[answer.value["node"]] = answer.value
                 if address in self._seeds:
@@ -195,7 +194,7 @@ class Overview:
 
     async def _view_now(self, cluster: Cluster, query: Query) -> Document:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
-        nodes = [_node_summary(cluster, node) for node in cluster.nodes[:ASKED_LIMIT]]
+        nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         return {"census": cluster.facts["census"], "nodes": nodes, "events": events}
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
@@ -216,7 +215,8 @@ class Overview:
             detail["changes"] = [
                 one | {"reason": cluster.shortened(one["reason"])} for one in detail["changes"]
             ]
-        return {"total": page["total"], "offset": query.offset, "rows": rows, "open": detail}
+        counts = {"total": page["total"], "partitions": page.get("partitions", 0), "offset": query.offset}
+        return counts | {"rows": list(map(judged, rows)), "open": detail}
 
     def _singleton(self, row: Mapping[str, Any]) -> Document:
         names = self._names
@@ -248,7 +248,7 @@ class Overview:
 
     async def _view_nodes(self, cluster: Cluster, query: Query) -> Document:
         shown = _shown_nodes(cluster, query)
-        rows = [_node_summary(cluster, node) | _node_figures(cluster, node) for node in shown]
+        rows = [cluster.row(node) for node in shown]
         hears = {
             node: {peer: pulse["hears"].get(peer, "no link") for peer in shown if peer != node}
             if pulse
@@ -277,7 +277,7 @@ class Overview:
         if top.value is not None:
             field = {"mailbox": "mailbox", "time": "loop_share", "memory": "memory_bytes"}[query.order]
             rows = sorted(top.value["rows"], key=lambda row: -(row[field] or 0))[: query.limit]
-            found |= {"total": top.value["total"], "rows": [self._named(row) for row in rows]}
+            found |= {"total": top.value["total"], "rows": [judged(self._named(row)) for row in rows]}
         if (
             query.open.isdecimal()
             and len(query.open) < 19
@@ -324,7 +324,9 @@ class Overview:
 
     async def _moves(self, cluster: Cluster, leaving: str | None) -> list[Document] | None:
         forecast = await self._of_source(cluster, "forecast", leaving, rest_s=5.0)
-        return forecast and [move | {"names": self._shown(move["names"])} for move in forecast["moves"]]
+        return forecast and [
+            {"partitions": 0} | move | {"names": self._shown(move["names"])} for move in forecast["moves"]
+        ]
 
     async def _view_store(self, cluster: Cluster, query: Query) -> Document:
         source = cluster.source
@@ -339,7 +341,7 @@ class Overview:
             "revision": head["revision"],
             "keys": head["keys"],
             "commits_per_s": self._commit_rate(head),
-            "rows": [_node_summary(cluster, node) | _node_figures(cluster, node) for node in replicas],
+            "rows": [cluster.row(node) for node in replicas],
         }
 
     def _commit_rate(self, pulse: Pulse) -> float | None:
@@ -380,7 +382,7 @@ class Overview:
 
 def _chosen(cluster: Cluster, query: Query) -> str | None:
     """The node of the query, which may be given by its short name."""
-    return next((node for node, short in cluster.short_names.items() if query.node in (node, short)), None)
+    return node_called(query.node, cluster.short_names)
 
 
 def _shown_nodes(cluster: Cluster, query: Query) -> list[str]:
@@ -391,37 +393,3 @@ def _shown_nodes(cluster: Cluster, query: Query) -> list[str]:
 
 def _has_log(cluster: Cluster, node: str) -> bool:
     return node in cluster.pulses and cluster.pulses[node]["vitals"]["log_bytes"] is not None
-
-
-def _node_summary(cluster: Cluster, node: str) -> Document:
-    pulse, unreached = cluster.pulses.get(node), cluster.unreached(node)
-    return {
-        "node": node,
-        "state": cluster.state(node),
-        "role": "leader"
-        if node == cluster.source["leader"]
-        else "voter"
-        if node in cluster.voters
-        else "node"
-        if cluster.in_database
-        else "no vote",
-        "owned": cluster.facts["census"]["nodes"].get(node, 0),
-        "problem": None if unreached else cluster.problems.get(node) or (pulse and pulse["why"]) or None,
-        "unreached": unreached,
-    }
-
-
-def _node_figures(cluster: Cluster, node: str) -> Document:
-    member, pulse = cluster.facts["members"].get(node, {}), cluster.pulses.get(node, {})
-    vitals, source = pulse.get("vitals", {}), cluster.source
-    committed = max(one["committed"] for one in (source, *cluster.pulses.values()))
-    skew_s = 0.0 if node == source["node"] else source["skews"].get(node)
-    if skew_s is None and source["node"] in pulse.get("skews", ()):
-        skew_s = -pulse["skews"][source["node"]]
-    return {field: vitals.get(field) for field in _VITALS} | {
-        "version": member.get("version") or None,
-        "zone": member.get("zone") or None,
-        "session_left_s": pulse.get("session_left_s"),
-        "behind": committed - pulse["applied"] if pulse else None,
-        "skew_s": skew_s,
-    }

@@ -9,15 +9,15 @@ from rich.measure import Measurement
 from rich.table import Table
 from rich.text import Text
 
-from .cluster import counted, time_of
+from .cluster import PLAIN, counted, placed, time_of
 from .overview import Document
 from .query import Query
 
 BAR = 30  # columns
 _STYLES = {
-    "green": ("ok", "member", "running", "yes"),
-    "yellow": ("warning", "suspect", "draining", "moving", "starting", "waiting", "unknown", "closed"),
-    "red": ("critical", "lost", "failing", "silent"),
+    "green": ("ok", "running", "yes"),
+    "yellow": ("warning", "moving", "starting", "waiting", "unknown", "closed"),
+    "red": ("critical", "failing", "silent"),
 }
 _STYLE_OF = {word: style for style, words in _STYLES.items() for word in words}
 _HEARD = {"yes": "y", "silent": "X", "closed": "!", "no link": ".", "unknown": "?"}
@@ -73,12 +73,13 @@ class Drawing:
             ("phase", lambda row: _word(row["phase"])),
             ("since", lambda row: self._time(row["since"])),
             (">restarts", lambda row: row["restarts"]),
-            (">mailbox", lambda row: row["mailbox"]),
+            (">mailbox", _figure("mailbox")),
             (">saved", lambda row: _age(row["checkpoint_age_s"])),
             cursor=self._cursor,
         )
         matching = f" that match {self._query.filter!r}" * bool(self._query.filter)
-        yield text(f"{_range(data)}{matching}, by {self._query.order}", "dim")
+        kinds = f" ({placed(data['total'], data['partitions'])})" * bool(data["partitions"])
+        yield text(f"{_range(data)}{kinds}{matching}, by {self._query.order}", "dim")
 
     def _singleton(self, one: Row | None) -> Iterable[RenderableType]:
         if one is None:
@@ -99,18 +100,20 @@ class Drawing:
         yield self._table(
             data["rows"],
             ("*node", lambda row: self._node(row["node"])),
-            ("state", lambda row: _word(row["state"])),
+            ("state", _state),
             ("role", lambda row: row["role"]),
             ("*version", lambda row: row["version"]),
             (">owned", lambda row: row["owned"]),
-            (">loop", lambda row: _seconds(row["loop_delay_s"])),
-            (">fsync", lambda row: _seconds(row["fsync_p99_s"])),
-            (">behind", lambda row: row["behind"]),
-            (">skew", lambda row: _seconds(row["skew_s"])),
+            (">loop", _figure("loop_delay_s", _seconds)),
+            (">fsync", _figure("fsync_p99_s", _seconds)),
+            (">behind", _figure("behind")),
+            (">skew", _figure("skew_s", _seconds)),
             (">session", lambda row: _seconds(row["session_left_s"])),
         )
         if data["total"] > len(data["rows"]):
             yield text(_range(data), "dim")
+        if partitions := sum(row["partitions"] for row in data["rows"]):
+            yield text(f"They own {placed(sum(row['owned'] for row in data['rows']), partitions)}.", "dim")
         yield from self._problems(data["rows"])
         yield from (
             text(f"{self._node(row['node'])}: {row['unreached']}", "dim")
@@ -121,9 +124,13 @@ class Drawing:
         grid = Table.grid(padding=(0, 1))
         grid.add_column(no_wrap=True)
         grid.add_row("", *(str(number % 10) for number in range(1, len(data["hears"]) + 1)), style="dim")
+        gone = {row["node"] for row in data["rows"] if (row["state"], row["level"]) == ("lost", PLAIN)}
         for number, (node, heard) in enumerate(data["hears"].items(), 1):
             words = ["" if peer == node else (heard or {}).get(peer, "unknown") for peer in data["hears"]]
-            marks = [Text(_HEARD.get(word, " "), _STYLE_OF.get(word, "")) for word in words]
+            marks = [
+                Text(_HEARD.get(word, " "), "" if gone & {node, peer} else _STYLE_OF.get(word, ""))
+                for peer, word in zip(data["hears"], words, strict=True)
+            ]
             grid.add_row(text(f"{number:>2} {(self._node(node) or '')[-25:]}"), *marks)
         yield grid
 
@@ -140,8 +147,8 @@ class Drawing:
                 ("*name", lambda row: row["name"]),
                 ("*class", lambda row: row["class"]),
                 ("status", lambda row: row["status"]),
-                (">mailbox", lambda row: row["mailbox"]),
-                (">loop", lambda row: _percent(row["loop_share"])),
+                (">mailbox", _figure("mailbox")),
+                (">loop", _figure("loop_share", _percent)),
                 (">memory", lambda row: _bytes(row["memory_bytes"])),
                 cursor=self._cursor,
             )
@@ -219,13 +226,13 @@ class Drawing:
             yield self._table(
                 data["rows"],
                 ("*node", lambda row: self._node(row["node"])),
-                ("state", lambda row: _word(row["state"])),
+                ("state", _state),
                 ("role", lambda row: row["role"]),
-                (">behind", lambda row: row["behind"]),
-                (">fsync", lambda row: _seconds(row["fsync_p99_s"])),
+                (">behind", _figure("behind")),
+                (">fsync", _figure("fsync_p99_s", _seconds)),
                 (">log", lambda row: _bytes(row["log_bytes"])),
                 (">snapshot", lambda row: _bytes(row["snapshot_bytes"] or None)),
-                (">free disk", lambda row: _bytes(row["free_disk_bytes"])),
+                (">free disk", _figure("free_disk_bytes", _bytes)),
             )
 
     def _drain(self, data: Row) -> Iterable[RenderableType]:
@@ -294,6 +301,15 @@ class _Line:
 
 def _word(word: str) -> Text:
     return text(word, _STYLE_OF.get(word, ""))
+
+
+def _state(node: Row) -> Text:
+    """In the manual, a member is a node without a vote."""
+    return text("up" if node["state"] == "member" else node["state"], _STYLE_OF.get(node["level"], ""))
+
+
+def _figure(field: str, form: Callable[[Any], object] = lambda value: value) -> Callable[[Row], Text]:
+    return lambda row: text(form(row[field]), "red" * (field in row["alarms"]))
 
 
 def _range(data: Row) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 from quorate.consensus import Store
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import NodeLost, NodeUp, ProcessNode
+from quorate.registry.records.keys import holds_singletons, is_partition
 from quorate.registry.records.members import Member
 from quorate.registry.records.timeline import Change, Reason
 from quorate.registry.survey import Survey, shown
@@ -22,13 +23,14 @@ LOST = "its session ended: it crashed, was cut off, or was closed without a drai
 
 @dataclass(slots=True, eq=False)
 class Event:
-    """Something that happened to `node`, or to `count` singletons that it had. They went to the nodes in `to`."""
+    """Something that happened to `node`, or to `count` singletons or partitions that it had. They went to the nodes in `to`."""
 
     at: float
     kind: str
     node: str | None
     reason: str
     count: int = 0
+    partitions: int = 0  # of `count`
     times: int = 0  # more than `count` if it has happened to a singleton repeatedly
     names: list[bytes] = field(default_factory=list)
     to: dict[str, None] = field(default_factory=dict)
@@ -40,6 +42,7 @@ class Event:
             "node": self.node,
             "reason": self.reason,
             "count": self.count,
+            "partitions": self.partitions,
             "times": self.times,
         }
         return facts | {"names": [shown(name) for name in self.names], "to": sorted(self.to)}
@@ -61,7 +64,7 @@ class Journal:
         self.events: list[Event] = []
         self.lost: dict[
             str, dict[str, Any]
-        ] = {}  # nodes that have not come back: when, and how many singletons moved
+        ] = {}  # nodes that have not come back: when, how many moved, and how many of these are partitions
         self.lost_links: dict[str, tuple[float, str]] = {}  # when and why the last link to each node ended
         self.version = 0  # rises with each event
         self._clock = node.runtime.clock
@@ -102,10 +105,13 @@ class Journal:
             event.to[change.node] = None
         earlier = self._survey.directory.timeline.changes.get(name, ())[:-1]
         if not any(one.at >= burst.began_at and _alike(one, change) for one in earlier):
+            partitions = is_partition(name) and not holds_singletons(name)
             event.count += len(inside)
+            event.partitions += partitions
             event.names += islice(inside, EXAMPLES - len(event.names))
             if kind == "moved" and change.before in self.lost:
                 self.lost[change.before]["moved"] += len(inside)
+                self.lost[change.before]["partitions"] += partitions
 
     def _burst(self, kind: str, change: Change) -> _Burst:
         key, now = (kind, change.reason, change.before), change.at
@@ -130,7 +136,7 @@ class Journal:
                 if before.stopping
                 else self._add("lost", node, LOST)
             )
-            _remember(self.lost, node, {"at": event.at, "kind": event.kind, "moved": 0})
+            _remember(self.lost, node, {"at": event.at, "kind": event.kind, "moved": 0, "partitions": 0})
             before = None
         if now is None:
             return

@@ -6,6 +6,12 @@ export const number = known((value) => Math.round(value).toLocaleString("en-US")
 export const percent = known((share) => `${(100 * share).toFixed(share > 0 && share < 0.1 ? 1 : 0)} %`);
 export const counted = (count, thing) => `${number(count)} ${thing}${count === 1 ? "" : "s"}`;
 
+/** `count` things with an owner, of which some are partitions of entities. */
+export function placed(count, partitions) {
+  const singletons = (count > partitions || !partitions) && counted(count - partitions, "singleton");
+  return [singletons, partitions && counted(partitions, "partition")].filter(Boolean).join(" and ");
+}
+
 export const bytes = known((size) => {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(size, 1)) / 10));
   const scaled = size / 1024 ** power;

@@ -5,13 +5,14 @@ import { number } from "./format.js";
 
 const COLOURS = 8;
 const LEVELS = {
-  ok: ["member", "running", "joined", "started", "leads"],
-  warning: ["suspect", "draining", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
+  ok: ["running", "joined", "started", "leads"],
+  warning: ["draining", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
   critical: ["lost", "failing", "failed"],
 };
 
 export const levelOf = (word) => Object.keys(LEVELS).find((level) => LEVELS[level].includes(word)) ?? "plain";
 export const badge = (word) => h(`span.badge.${levelOf(word)}`, word);
+export const nodeBadge = (row) => h(`span.badge.${row.level}`, row.state === "member" ? "up" : row.state); // in the manual, a member has no vote
 export const short = (page, node) => page.doc.nodes[node] ?? node;
 export const card = (title, ...content) => h("section.card", title && h("h2", title), content);
 export const note = (...text) => h("p.note", text);
@@ -64,19 +65,22 @@ export function nodeChoice(page, label, chosen, first = []) {
   return h("label", label, select);
 }
 
-export function pager(page, { total, offset, rows }, size) {
+/** A figure of a row. The server decides which are red, because the sentence at the top must agree. */
+export const measured = (field, format) => (row) => h(row.alarms.includes(field) ? "span.alarm" : "span", format(row[field]));
+
+export function pager(page, { total, offset, rows }, size, remark) {
   const step = (text, to, possible) => (possible ? link(page, { offset: Math.max(0, to) }, text) : h("span", text));
   const range = rows.length ? `${number(offset + 1)}–${number(offset + rows.length)} of ${number(total)}` : `0 of ${number(total)}`;
   const steps = h("span.choice", step("Previous", offset - size, offset > 0), step("Next", offset + size, offset + size < total));
-  return h("span.pager", h("span.dim", range), (offset > 0 || total > size) && steps);
+  return h("span.pager", h("span.dim", range, remark), (offset > 0 || total > size) && steps);
 }
 
 export function facts(pairs) {
   return h("dl", pairs.filter(Boolean).map(([name, value]) => [h("dt", name), h("dd", value)]));
 }
 
-export function figure(label, value, level = "") {
-  return h(`div.figure.${level}`, h("strong", value), h("span", label));
+export function figure(label, value, level = "", more) {
+  return h(`div.figure.${level}`, h("strong", value), h("span", label), more && h("small", more));
 }
 
 /** A button that opens the dialog of an action, if this viewer may act. `confirm` is the text to type. */

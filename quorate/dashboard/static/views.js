@@ -2,9 +2,10 @@
 
 import { chart } from "./charts.js";
 import { h } from "./dom.js";
-import { age, bytes, counted, number, percent, seconds, time } from "./format.js";
+import { age, bytes, counted, number, percent, placed, seconds, time } from "./format.js";
 import {
-  action, badge, card, colourOf, facts, figure, href, levelOf, link, nodeChoice, nodeName, note, orders, pager, panel, short, table,
+  action, badge, card, colourOf, facts, figure, href, levelOf, link, measured, nodeBadge, nodeChoice, nodeName, note, orders, pager, panel,
+  short, table,
 } from "./parts.js";
 
 export const ROWS = 25;
@@ -20,11 +21,13 @@ export const VIEWS = {
 };
 
 const heading = (page, ...tools) => h("div.heading", h("h1", VIEWS[page.place.view].question), h("div.tools", tools));
-const over = (value, limit, text) => h(value != null && Math.abs(value) >= limit ? "span.alarm" : "span", text);
 
 function now(page, { census, nodes, events }) {
-  const count = (state, label, level) =>
-    h("a", { href: href({ view: "singletons", filter: state }) }, figure(label, number(census.states[state]), census.states[state] ? level : "zero"));
+  const count = (state, label, level) => {
+    const [all, partitions] = [census.states[state], census.partition_states?.[state] ?? 0];
+    const shown = figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `and ${counted(partitions, "partition")}`);
+    return h("a", { href: href({ view: "singletons", filter: state }) }, shown);
+  };
   const event = (one) =>
     h(
       `li.${levelOf(one.kind)}`,
@@ -39,14 +42,15 @@ function now(page, { census, nodes, events }) {
   const node = (row) =>
     h(
       "li",
-      h("div.line", nodeName(page, row.node), h("span.dim", row.role), h("span.end", `${number(row.owned)} owned`), badge(row.state)),
+      h("div.line", nodeName(page, row.node), h("span.dim", row.role), h("span.end", nodeBadge(row))),
+      h("div.dim", placed(row.owned, row.partitions)),
       row.problem && h("div.problem", row.problem),
     );
   return [
     heading(page),
     h(
       "div.figures",
-      count("running", "running", ""),
+      count("running", "singletons running", ""),
       count("moving", "moving", "warning"),
       count("waiting", "without an owner", "warning"),
       count("failing", "failing", "critical"),
@@ -63,13 +67,13 @@ function now(page, { census, nodes, events }) {
 function singletons(page, data) {
   const since = (row) => (row.since == null ? h("span.dim", "earlier") : time(row.since, page.doc.at));
   const columns = [
-    ["Name", (row) => [row.name, row.partition && h("span.dim", " entities")], "name"],
+    ["Name", (row) => (row.partition ? h("span.dim", { title: "A share of the entities of this class. They have one owner, and move together." }, row.name) : row.name), "name"],
     ["Owner", (row) => nodeName(page, row.owner)],
     ["Fence", (row) => row.fence || "–", "num.wide"],
     ["Phase", (row) => h("span", { title: row.problem }, badge(row.phase))],
     ["Since", since, "num.wide"],
     ["Restarts", (row) => number(row.restarts), "num.wide"],
-    ["Mailbox", (row) => over(row.mailbox, 100, number(row.mailbox)), "num.wide"],
+    ["Mailbox", measured("mailbox", number), "num.wide"],
     ["Checkpoint age", (row) => age(row.checkpoint_age_s), "num.wide"],
   ];
   const { filter = "", open } = page.place;
@@ -83,7 +87,7 @@ function singletons(page, data) {
     heading(page, search, orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
     h(
       open ? "div.split.open" : "div",
-      card(null, list, pager(page, data, ROWS)),
+      card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`)),
       open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
     ),
   ];
@@ -150,15 +154,16 @@ function nodes(page, data) {
   };
   const columns = [
     ["Node", (row) => nodeName(page, row.node)],
-    ["State", (row) => badge(row.state)],
+    ["State", nodeBadge],
     ["Role", (row) => row.role],
     ["Version", (row) => row.version ?? "–", "wide"],
-    ["Owned", (row) => number(row.owned), "num"],
-    ["Loop delay", (row) => over(row.loop_delay_s, 0.1, seconds(row.loop_delay_s)), "num"],
-    ["Fsync p99", (row) => over(row.fsync_p99_s, 0.1, seconds(row.fsync_p99_s)), "num"],
-    ["Behind", (row) => over(row.behind, 1000, number(row.behind)), "num"],
-    ["Clock skew", (row) => over(row.skew_s, 1, seconds(row.skew_s)), "num"],
-    ["Session left", (row) => h(row.session_left_s === 0 ? "span.alarm" : "span", seconds(row.session_left_s)), "num"],
+    ["Singletons", (row) => number(row.owned - row.partitions), "num"],
+    ...(data.rows.some((row) => row.partitions) ? [["Partitions", (row) => number(row.partitions), "num"]] : []),
+    ["Loop delay", measured("loop_delay_s", seconds), "num"],
+    ["Fsync p99", measured("fsync_p99_s", seconds), "num"],
+    ["Behind", measured("behind", number), "num"],
+    ["Clock skew", measured("skew_s", seconds), "num"],
+    ["Session left", (row) => seconds(row.session_left_s), "num"],
     ["Memory", (row) => bytes(row.memory_bytes), "num"],
     ...(page.settings.actions ? [["", cordon, "num"]] : []),
   ];
@@ -167,7 +172,7 @@ function nodes(page, data) {
   return [
     heading(page),
     card(null, table(columns, data.rows, { empty: "There are no nodes on this page." }), problems, unreached, data.total > ROWS && pager(page, data, ROWS)),
-    h("div.halves", card("Who hears whom", hears(page, data.hears)), card("Loop delay", perNode(page, data.rows, "loop_delay_s"))),
+    h(data.rows.length > HALF_GRID ? "div" : "div.halves", card("Who hears whom", hears(page, data)), card("Loop delay", perNode(page, data.rows, "loop_delay_s"))),
   ];
 }
 
@@ -176,6 +181,7 @@ function perNode(page, rows, field) {
   return chart(field, page.doc.at, lines, seconds);
 }
 
+const HALF_GRID = 10; // nodes whose grid fits into half of the page
 const HEARD = {
   yes: ["✓", "ok", "hears it"],
   silent: ["✕", "critical", "silence"],
@@ -184,15 +190,19 @@ const HEARD = {
   unknown: ["?", "plain", "no answer from this node"],
 };
 
-function hears(page, grid) {
+function hears(page, { hears: grid, rows: nodes }) {
   const names = Object.keys(grid);
+  const gone = nodes.filter((row) => row.state === "lost" && row.level === "plain").map((row) => row.node); // their silence is no trouble
+  const numbered = names.some((node) => short(page, node).length > 2);
+  const column = (peer, index) => h("th", { scope: "col", title: peer }, numbered ? index + 1 : nodeName(page, peer));
+  const row = (node, index) => h("th", { scope: "row" }, numbered && h("span.ordinal", index + 1), nodeName(page, node));
   const cell = (node, peer) => {
     if (node === peer) return h("td");
     const [mark, level, meaning] = HEARD[grid[node]?.[peer] ?? "unknown"];
-    return h("td", h(`span.mark.${level}`, { title: `${short(page, node)} about ${short(page, peer)}: ${meaning}` }, mark));
+    return h("td", h(`span.mark.${gone.includes(node) || gone.includes(peer) ? "plain" : level}`, { title: `${short(page, node)} about ${short(page, peer)}: ${meaning}` }, mark));
   };
-  const head = h("tr", h("th.dim", "row hears column"), names.map((peer) => h("th", { scope: "col" }, nodeName(page, peer))));
-  const rows = names.map((node) => h("tr", h("th", { scope: "row" }, nodeName(page, node)), names.map((peer) => cell(node, peer))));
+  const head = h("tr", h("th.dim", "row hears column"), names.map(column));
+  const rows = names.map((node, index) => h("tr", row(node, index), names.map((peer) => cell(node, peer))));
   const legend = Object.values(HEARD).map(([mark, level, meaning]) => h("span", h(`span.mark.${level}`, mark), meaning));
   return [h("div.scroll", h("table.grid", h("thead", head), h("tbody", rows))), h("div.legend", legend)];
 }
@@ -202,8 +212,8 @@ function processes(page, data) {
     ["Process", (row) => [row.name ?? row.class, h("span.dim", ` ${row.id}`)], "name"],
     ["Class", (row) => row.class, "wide"],
     ["Status", (row) => row.status, "wide"],
-    ["Mailbox", (row) => over(row.mailbox, 100, number(row.mailbox)), "num"],
-    ["On the loop", (row) => over(row.loop_share, 0.5, percent(row.loop_share)), "num"],
+    ["Mailbox", measured("mailbox", number), "num"],
+    ["On the loop", measured("loop_share", percent), "num"],
     ["Memory, about", (row) => bytes(row.memory_bytes), "num"],
   ];
   const place = { ...page.place, node: data.node };
@@ -286,7 +296,7 @@ function moves(page, found) {
   const columns = [
     ["From", (move) => nodeName(page, move.from)],
     ["To", (move) => (move.to ? nodeName(page, move.to) : h("span.alarm", "nowhere"))],
-    ["About", (move) => counted(move.count, "singleton"), "num"],
+    ["About", (move) => placed(move.count, move.partitions), "num"],
     ["Such as", (move) => move.names.join(", ") + (move.count > move.names.length ? ", …" : ""), "names.fill"],
   ];
   return table(columns, found, { empty: "Nothing would move." });
@@ -295,13 +305,13 @@ function moves(page, found) {
 function store(page, data) {
   const columns = [
     ["Node", (row) => nodeName(page, row.node)],
-    ["State", (row) => badge(row.state)],
+    ["State", nodeBadge],
     ["Role", (row) => row.role],
-    ["Behind", (row) => over(row.behind, 1000, number(row.behind)), "num"],
-    ["Fsync p99", (row) => over(row.fsync_p99_s, 0.1, seconds(row.fsync_p99_s)), "num"],
+    ["Behind", measured("behind", number), "num"],
+    ["Fsync p99", measured("fsync_p99_s", seconds), "num"],
     ["Log", (row) => bytes(row.log_bytes), "num"],
     ["Snapshot", (row) => (row.snapshot_index ? `${bytes(row.snapshot_bytes)} at ${number(row.snapshot_index)}` : row.log_bytes == null ? "–" : "none yet"), "num"],
-    ["Free disk", (row) => h(row.free_disk_bytes != null && row.free_disk_bytes < 2 ** 30 ? "span.alarm" : "span", bytes(row.free_disk_bytes)), "num"],
+    ["Free disk", measured("free_disk_bytes", bytes), "num"],
   ];
   const leader = data.leader && short(page, data.leader);
   const warning = "Another voter becomes the leader. Writes wait for a moment.";

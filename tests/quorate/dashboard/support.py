@@ -38,16 +38,19 @@ class Broken(Singleton[int], name="Broken"):
 
 
 class Operator:
-    def __init__(self, sim: Simulation, names: Names | None = None, *, seed: str = "a") -> None:
+    def __init__(
+        self, sim: Simulation, names: Names | None = None, *, seed: str = "a", viewer: str = VIEWER
+    ) -> None:
         self.sim = sim
-        node = sim.node(VIEWER)
+        self.viewer = viewer
+        node = sim.node(viewer)
         self.peers = Peers(node.runtime.clock, node.admin_client)
         self.overview = Overview(self.peers, [sim.full(seed)], names)
 
     async def read(self, view: str = "now", **settings: Any) -> Document:
         """Read a view half a second later, as the page would. The document went through JSON."""
         await self.sim.run_for(0.5)
-        document = await self.sim.start(VIEWER, self.overview.read(Query(view, **settings).checked()))
+        document = await self.sim.start(self.viewer, self.overview.read(Query(view, **settings).checked()))
         found: Document = json.loads(json.dumps(document, allow_nan=False))
         return found
 
@@ -67,7 +70,7 @@ class Operator:
 
     async def act(self, action: str, confirmed: str, **given: str) -> str:
         given = {"id": "", "node": "", "to": "", "who": "ada", "why": "ticket 7"} | given
-        return await self.sim.start(VIEWER, self.overview.act(action, confirmed=confirmed, **given))
+        return await self.sim.start(self.viewer, self.overview.act(action, confirmed=confirmed, **given))
 
     async def start(
         self, name: str, kind: type[Singleton[int]] = Ledger, *, on: str | None = None

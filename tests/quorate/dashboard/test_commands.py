@@ -37,7 +37,7 @@ def test_without_a_terminal_top_prints_a_view_as_text_or_json(capsys: pytest.Cap
                 )
 
             assert await top() == DONE
-            assert capsys.readouterr().out.startswith("1 node on memory; 1 singleton, all owned\n")
+            assert capsys.readouterr().out.startswith("1 node on memory; 1 singleton, all owned")
             assert await top("singletons", "--json") == DONE
             assert [row["name"] for row in json.loads(capsys.readouterr().out)["data"]["rows"]] == ["ledger"]
             assert await top("drain", "--of", "b") == FAILED

@@ -37,7 +37,7 @@ async def test_the_dry_run_names_singletons_that_no_other_node_could_take(
     drain = await operator.data("drain", node="a")
     assert drain["level"] == "critical"
     assert drain["moves"] == [
-        {"from": sim.full("a"), "to": None, "count": 1, "pinned": 1, "names": ["ledger"]}
+        {"from": sim.full("a"), "to": None, "count": 1, "partitions": 0, "pinned": 1, "names": ["ledger"]}
     ]
 
 

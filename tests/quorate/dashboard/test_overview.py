@@ -20,6 +20,7 @@ from quorate import (
 from quorate import Name as Named
 from quorate.consensus import StoreError
 from quorate.core.scheduling.profile import Profile
+from quorate.dashboard import alarms
 from quorate.dashboard.cluster import Cluster
 from quorate.dashboard.names import Names
 from quorate.dashboard.query import VIEWS
@@ -250,14 +251,81 @@ async def test_pages_and_filters_cover_all_singletons_whatever_their_kind(
             for offset in (0, 8, 16, 99)
         ]
     assert [page["total"] for page in pages] == [22] * 4
-    partition, *names = [row["name"] for page in pages for row in page["rows"]]
-    assert partition.startswith("Ledger/") and names == [
+    *names, partition = [row["name"] for page in pages for row in page["rows"]]
+    assert re.fullmatch(r"partition \d+ of Ledger", partition) and pages[0]["partitions"] == 1
+    assert names == [
         "Zoë",
         *(f"ledger/{number:02d}" for number in range(20)),
     ]
     assert "21 singletons and 1 partition of entities, all owned" in await operator.says()
     for text, count in (("LEDGER/1", 10), ("zoË", 1), ("running", 22), ("nothing", 0)):
         assert (await operator.data("singletons", filter=text))["total"] == count
+
+
+@operated
+async def test_partitions_are_never_called_singletons(sim: Simulation, operator: Operator) -> None:
+    await operator.start("ledger", on="b")
+    for key in range(12):
+        await sim.start(VIEWER, sim.node(VIEWER).entity(Ledger, key).call(Ledger.post))
+    await sim.run_for(10)
+    now = await operator.data()
+    had = next(row["partitions"] for row in now["nodes"] if row["node"] == sim.full("b"))
+    assert had > 1 and now["census"]["partition_states"] == {"running": 12}
+    both = f"1 singleton and {had} partitions"
+    checks = [check["text"] for check in (await operator.data("drain", node="b"))["checks"]]
+    assert f"{both} of entities would move to other nodes." in checks
+    sim.kill("b")
+    assert f"{both} on a suspect node" in await operator.says()
+    await sim.run_for(8)
+    assert (await operator.says()).endswith(f", {both} moved")
+    events = await operator.events()
+    assert f"{both} of entities moved from b to a, c: the session of b ended" in events
+    assert not any("singletons" in event for event in events)
+
+
+@operated
+async def test_a_red_figure_is_in_the_sentence_of_every_view(sim: Simulation, operator: Operator) -> None:
+    ledger = await operator.start("ledger", on="a")
+    slow = next(name for name in VOTERS if name != sim.leader())
+    sim.disk(slow).latency_s = 0.4
+    await sim.start(VIEWER, ledger.call(Ledger.post))
+    await sim.run_for(3)
+    for view in VIEWS:
+        status = (await operator.read(view))["status"]
+        assert status["level"] == "warning" and status["text"].endswith(f"; a slow disk on {slow}"), view
+    red = {sim.short(row["node"]): row["alarms"] for row in (await operator.data("nodes"))["rows"]}
+    assert red == {name: ["fsync_p99_s"] * (name == slow) for name in sim.names}
+
+
+@operated
+async def test_a_long_mailbox_is_in_the_sentence_while_its_row_is_shown(
+    sim: Simulation, operator: Operator
+) -> None:
+    ledger = await operator.start("ledger", on="a")
+
+    async def send() -> None:
+        for _ in range(alarms.MAILBOX + 1):
+            ledger.cast(Ledger.nap, 100)
+
+    await sim.start(VIEWER, send())
+    await sim.run_for(1)
+    for view in ("singletons", "processes"):
+        found = await operator.read(view, node="a")
+        assert found["data"]["rows"][0]["alarms"] == ["mailbox"] and found["status"]["level"] == "warning"
+        assert "a long mailbox in" in found["status"]["text"]
+
+
+@operated
+async def test_a_lost_node_is_red_only_if_the_sentence_is_not_green(
+    sim: Simulation, operator: Operator
+) -> None:
+    watching = Operator(sim, viewer="a")
+    for name, level, overall in ((VIEWER, "plain", "ok"), ("c", "critical", "warning")):
+        sim.kill(name)
+        await sim.run_for(8)
+        found = await watching.read("nodes")
+        (row,) = [row for row in found["data"]["rows"] if row["node"] == sim.full(name)]
+        assert (row["state"], row["level"], found["status"]["level"]) == ("lost", level, overall)
 
 
 @operated
