@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar, cast
 
@@ -64,6 +64,7 @@ from quorate.core.runtime.real_disk import RealDisk
 from quorate.registry import (
     DrainReport,
     Groups,
+    Jobs,
     Name,
     NameRef,
     Namespace,
@@ -91,6 +92,7 @@ from .monitoring.vitals import Vitals, vitals_of
 from .node_config import NodeConfig
 from .node_name import own_name
 from .operations import inspection
+from .operations.jobs import add_job_operations
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
 from .presets import Preset
@@ -261,6 +263,7 @@ class Node(ProcessNode):
         self._failed: Exception | None = None
         self._failure: asyncio.Event | None = None
         self._operations = Operations(self, self, self._why_not_ready)
+        add_job_operations(self, lambda: Jobs(self.store, self.singletons, self.runtime.clock))
         self.lowlevel.on_link(lambda peer: warn_of_peer(self.name, settings.features, peer, settings.setup))
 
     # -- the parts -----------------------------------------------------------------------------------------
@@ -293,6 +296,11 @@ class Node(ProcessNode):
     def singletons(self) -> Singletons:
         """The singletons of the cluster: `get`, `move`, `status`."""
         return self._part(self._singletons)
+
+    @cached_property  # so a subclass may assign its own `jobs`
+    def jobs(self) -> Jobs:
+        """The periodic jobs of the cluster: `list`, `run_now`, `pause`, `resume`, `reset`."""
+        return Jobs(self.store, self.singletons, self.runtime.clock)
 
     @property
     def alone(self) -> bool:

@@ -38,11 +38,13 @@ from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
 from .objects.stored_state import StoredState, Table
 from .objects.versions import Versioned
+from .records.job_statuses import JobStatus
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
 from .routing.router import idempotent
 from .shards.site import HostConfig
+from .singletons.jobs import Jobs
 from .singletons.service import Singletons
 from .states.address import state_store
 from .states.port import Fence, StateStore
@@ -63,6 +65,8 @@ __all__ = [
     "GroupMember",
     "Groups",
     "HostConfig",
+    "JobStatus",
+    "Jobs",
     "Labels",
     "Listed",
     "Missed",

@@ -14,6 +14,7 @@ from .certs import certs_app
 from .dashboard import top, ui
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
+from .jobs import jobs_app
 from .members import members_app
 from .node_options import NodeOptions
 from .once import once
@@ -50,6 +51,7 @@ app = typer.Typer(
 )
 app.add_typer(certs_app)
 app.add_typer(jepsen_app)
+app.add_typer(jobs_app)
 app.add_typer(members_app)
 app.add_typer(store_app)
 for command in (

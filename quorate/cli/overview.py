@@ -14,6 +14,7 @@ GROUPS = {
         "status": "Show a node, its store and its singletons.",
         "health": "Check that a node is ready. Exit code 1 if not.",
         "singletons": "List where each singleton runs, or why it does not.",
+        "jobs": "List periodic jobs; run, pause, resume or reset one.",
         "names": "List the names in the cluster, with their owners.",
         "whereis": "Show which process has a name.",
         "processes": "List processes of a node, the longest mailboxes first.",
