@@ -73,6 +73,11 @@ class JobRecord:
 _FIELDS = [one.name for one in fields(JobRecord)]
 
 
+def undeclared(records: Mapping[str, JobRecord]) -> dict[str, JobRecord]:
+    """What remains of jobs that the program no longer has. A pause does, because a rolling deploy may bring the job back."""
+    return {job: JobRecord(paused=True) for job, record in records.items() if record.paused}
+
+
 def scheduled_key(name: bytes, job: str) -> bytes:
     """The key for one job of the APScheduler or Celery beat with this encoded name."""
     return b"%s%s\0%s" % (SCHEDULED, name, job.encode())

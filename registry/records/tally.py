@@ -1,5 +1,6 @@
 """The singletons of the cluster by their condition, updated with each record, so that counting takes constant time."""
 
+from collections import Counter
 from collections.abc import Collection
 
 from .singleton_records import OwnerRecord, SingletonSpec
@@ -17,6 +18,7 @@ class Tally:
         self.paused: set[bytes] = set()
         self.failing: set[bytes] = set()  # their last start has failed
         self.ownerships_ended = 0  # of singletons that should still run
+        self.job_runs: Counter[str] = Counter()  # that have ended on this node, by result; their owners count
         self._owned: dict[str, set[bytes]] = {}  # by node
 
     def owned_by(self, node: str) -> Collection[bytes]:

@@ -15,6 +15,7 @@ from quorate.registry.objects.children import Children
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
@@ -71,6 +72,7 @@ class Site:
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock, transport.task)
+        self.job_watch = JobWatch(store)
         self.stores = Stores(store, self.groups, self.clock, transport.task, states)
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")

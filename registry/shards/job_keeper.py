@@ -1,0 +1,113 @@
+"""The owner's access to the records of jobs. Commands change them too, so the owner follows them with a watch."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+
+from quorate.consensus import Compare, KeyValue
+from quorate.core import DecodeError
+from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import log_about
+from quorate.registry.objects.schedule import Schedule, job_id
+from quorate.registry.records.job_records import JobRecord, decode_both, encode_jobs, undeclared
+from quorate.registry.records.keys import JOBS, decode_name
+
+from .lease import GuardedRecord, Lease, Write, revision_of
+
+BEFORE_S = 0.001
+
+
+class JobKeeper:
+    """The records of the singleton `name`, which has these `jobs`. `exists()` guards each write, and is None once it has retired."""
+
+    def __init__(
+        self,
+        lease: Lease,
+        name: bytes,
+        jobs: Mapping[str, Schedule],
+        exists: Callable[[], Sequence[Compare] | None],
+    ) -> None:
+        self._lease = lease
+        self._site = lease.site
+        self._name = name
+        self._jobs = jobs
+        self._exists = exists
+        self._record = GuardedRecord(JOBS + name, self._site.store.peek(JOBS + name).value)
+        self._decoded: tuple[KeyValue | None, dict[str, JobRecord]] = None, {}
+
+    def get(self, job: str) -> JobRecord | None:
+        return self._records(self._latest()).get(job)
+
+    async def change(self, job: str, change: Callable[[JobRecord | None], JobRecord]) -> JobRecord | None:
+        """See `Records`. It tries until the store has the change."""
+        await self._write(lambda records: records | {job: change(records.get(job))})
+        return self._records(self._record.last).get(job)
+
+    async def tidy(self) -> None:
+        """Forget the jobs that the class no longer has, so that they begin anew if they come back."""
+        with suppress(ClaimLost):
+            await self._write(lambda records: records)
+
+    @contextmanager
+    def watched(self, changed: Callable[[], None]) -> Iterator[None]:
+        with self._site.job_watch.of(self._record.key, changed):
+            yield
+
+    def count(self, result: str) -> None:
+        self._site.directory.tally.job_runs[result] += 1
+
+    def _latest(self) -> KeyValue | None:
+        """This node's copy of the store may be behind the owner's last write."""
+        item = self._site.store.peek(self._record.key).value
+        if revision_of(item) <= self._record.revision:
+            return self._record.last
+        self._record.seen(item)
+        return item
+
+    def _records(self, item: KeyValue | None) -> dict[str, JobRecord]:
+        if item is not self._decoded[0]:
+            self._decoded = item, {} if item is None else self._decode(item)
+        return self._decoded[1]
+
+    def _decode(self, item: KeyValue) -> dict[str, JobRecord]:
+        try:
+            records, earlier = decode_both(item.value)
+        except DecodeError as error:
+            term = decode_name(self._name)
+            log_about(self._site.node, term).error(
+                "the jobs of %r begin with their next times: %s", term, error
+            )
+            return {}
+        return {
+            job: JobRecord(schedule.declared, done=earlier[job_id(job, schedule)])
+            for job, schedule in self._jobs.items()
+            if job_id(job, schedule) in earlier
+        } | records
+
+    async def _write(self, change: Callable[[dict[str, JobRecord]], dict[str, JobRecord]]) -> None:
+        def write() -> Write | None:
+            last, guards = self._record.last, self._exists()
+            if guards is None:
+                return None
+            records = change(self._records(last))
+            records = {job: one for job, one in records.items() if job in self._jobs} | undeclared(
+                {job: one for job, one in records.items() if job not in self._jobs}
+            )
+            value = encode_jobs(records, self._for_earlier_releases(records)) if records else None
+            return None if value == (last and last.value) else Write(value, guards=guards)
+
+        self._latest()
+        if not await self._lease.persist(partial(self._record.write, self._lease, write)):
+            raise ClaimLost(decode_name(self._name), self._lease.fence)
+
+    def _for_earlier_releases(self, records: Mapping[str, JobRecord]) -> dict[str, float]:
+        """Up to which time each job has run. Their nodes repeat a run that is not included."""
+        until = {}
+        for job, schedule in self._jobs.items():
+            record = records.get(job)
+            if record is not None and record.declared == schedule.declared and schedule.missed != "skip":
+                run = record.run if schedule.repeats else None
+                until[job_id(job, schedule)] = (
+                    record.done if run is None or run.by_hand else run.at - BEFORE_S
+                )
+        return until
