@@ -98,6 +98,14 @@ class SyncRef(Generic[S_co]):
 
         return SyncRef(self._client, find)
 
+    def once(self, key: object) -> "SyncRef[S_co]":
+        """The same reference, for a call that is carried out once. See `Ref.once`."""
+
+        async def find(node: Node) -> Ref[S_co]:
+            return (await self._on(node)).once(key)
+
+        return SyncRef(self._client, find)
+
 
 class LoopThread:
     """An event loop in a thread of its own. It does not exist in forked processes."""

@@ -10,6 +10,9 @@ QuorateError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
         ├── DoesNotStart    the singleton fails at each start: fix the cause given in the message
         ├── SingletonOverloaded (also a MailboxFull) too many messages wait for its owner; nothing happened
+        ├── KeyReused       (also a CallError) the key of a call was used with other arguments; nothing happened
+        ├── TooManyKeys     (also a Busy and a CallError) the object keeps no more keys of calls; nothing happened
+        ├── PartlyDone      (also a CallError) a call with a key has saved a part of its changes, and has no reply
         ├── StateUnavailable    the state store does not reply, lacks the state, or is another cluster's: see the message
         ├── StaleFence      the state store has a later owner, or has lost writes; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
@@ -20,6 +23,7 @@ the error that any other `Ref` raises in that case, and also a `StoreError`.
 
 from quorate.consensus import OutcomeUnknown
 from quorate.core import (
+    Busy,
     CalleeExited,
     CallError,
     CallTimeout,
@@ -121,6 +125,20 @@ class DoesNotStart(SingletonError, CallError):
 
     The message says when the start is tried again. Fix the cause, then call again.
     """
+
+
+class KeyReused(SingletonError, CallError):
+    """The key of a call was used before, with another method or other arguments. Nothing happened: use one key for each call."""
+
+
+class TooManyKeys(SingletonError, Busy, CallError):
+    """The object keeps as many keys of calls as its class allows, and none has expired. Nothing happened."""
+
+
+class PartlyDone(SingletonError, CallError):
+    """A call with a key has ended without a reply, after a part of its changes was saved. It is not run again."""
+
+    outcome: ErrorOutcome = "yes"
 
 
 class StateUnavailable(SingletonError):

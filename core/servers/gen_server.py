@@ -35,6 +35,7 @@ from quorate.core.values.exports import Code
 from quorate.core.values.pid import Down, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
+from .late_calls import mark_methods, with_variants
 from .replies import From
 from .server_cell import ServerCell
 
@@ -46,6 +47,12 @@ T = TypeVar("T")
 class GenServer:
     """Base class of servers. A subclass sets its state in `__init__`, where `self.pid` and `self.process` are
     already available.
+    """
+
+    drop_late_calls: ClassVar[bool] = False
+    """If True, a call is dropped if its caller's timeout has passed before it begins. So an overloaded server catches up.
+
+    The caller's class has to say so too. Casts, and calls without a timeout, are never dropped.
     """
 
     _quorate_runs_as: ClassVar[Code] = "server"
@@ -70,11 +77,15 @@ class GenServer:
                 f"{cls.__qualname__}.{taken[0]}: every GenServer has that name; choose another one"
             )
         cls._quorate_terminates = cls.terminate is not GenServer.terminate
+        if cls.drop_late_calls:
+            mark_methods(cls, public_methods(cls))
         cls._quorate_set_methods(public_methods(cls))
 
     @classmethod
     def _quorate_set_methods(cls, methods: dict[str, Callable[..., Any]]) -> None:
         """Set the methods that other processes can call. Behaviours override this."""
+        if any(hasattr(method, "_quorate_drops_late") for method in methods.values()):
+            methods = with_variants(methods)
         cls._quorate_methods = methods
         cls._quorate_plain = {
             name: method for name, method in methods.items() if not inspect.iscoroutinefunction(method)

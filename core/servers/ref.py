@@ -12,6 +12,7 @@ from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.values.pid import Pid
 
 from .gen_server import GenServer
+from .late_calls import call_until
 
 if TYPE_CHECKING:
     from quorate.core.processes.kernel import Kernel
@@ -80,6 +81,8 @@ class Ref(Generic[S_co]):
                 return await kernel.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
                 return answer
+        if getattr(method, "_quorate_drops_late", False):
+            return await call_until(self, method, args, kwargs)
         return await kernel.ask(pid, name, args, kwargs, self._timeout_s)
 
     def cast(
@@ -99,6 +102,22 @@ class Ref(Generic[S_co]):
     def within(self, timeout_s: float | None) -> "Ref[S_co]":
         """The same ref with another timeout for its calls, in seconds. None: no timeout."""
         return Ref(self._kernel, self.pid, checked_timeout(timeout_s))
+
+    def once(self, key: object) -> "Ref[S_co]":
+        """The ref of a `Durable`, for a call that is carried out once: `await ref.once("payment-17").call(Account.pay, 5)`.
+
+        The reply is saved with the changes of the call, also an error that the method raises for its caller. Any later call with
+        this key gets that reply, and the method does not run. So the call is repeated until it has a reply, across crashes and moves.
+        After a `CallTimeout`, make it again with the same key. A key is anything that can be a name, and belongs to one object,
+        which keeps it for `Durable.once_for_s` seconds.
+
+        The call also raises `KeyReused`, `TooManyKeys` and `PartlyDone`. If the method crashes, nothing is saved, and the key stays free.
+        This method raises `TypeError` unless the ref is that of a singleton or an entity, and `ValueError` for an empty key.
+        """
+        raise TypeError(
+            f"only a Durable singleton or entity keeps the keys of calls, and {self!r} is the ref of a process; use the ref from "
+            "node.singleton or node.entity"
+        )
 
     def send(self, message: object) -> None:
         """Send a plain message, which `handle_info` receives."""

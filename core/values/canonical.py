@@ -1,8 +1,10 @@
 """Encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as keys."""
 
 import math
+from collections.abc import Mapping
 from datetime import datetime, time
 from decimal import Decimal
+from hashlib import blake2b
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -10,6 +12,9 @@ from quorate.core.errors import EncodeError
 
 from .codec import DEPTH_LIMIT, Code, Codec
 from .codec.extensions import datetime_from_text, isoformat
+from .message_types import field_names_of
+
+_SIMPLE = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 def _refuse(value: object) -> object:
@@ -35,6 +40,31 @@ def canonical(value: object) -> bytes:
     `EncodeError` for NaN, `Decimal`, `time`, `ZoneInfo` and types that have to be exported, and `TooLarge`.
     """
     return _CANONICAL.encode(_ordered(value, 0), "name")
+
+
+def fingerprint(codec: Codec, args: tuple[Any, ...], kwargs: Mapping[str, Any], size_bytes: int) -> bytes:
+    """A digest of arguments that is the same in every process, whatever the order of their dicts. Raises `EncodeError`, `TooLarge`."""
+    data = codec.encode_call(args, kwargs)
+    if kwargs or not _SIMPLE.issuperset(map(type, args)):
+        data = codec.encode([_outline(codec, args), _outline(codec, dict(kwargs))])
+    return blake2b(data, digest_size=size_bytes).digest()
+
+
+def _outline(codec: Codec, value: Any) -> Any:
+    """A value that can be encoded, with each container replaced by a digest. The names of classes do not count, for they may change."""
+    kind = type(value)
+    if kind in _SIMPLE:
+        return value
+    if (names := field_names_of(kind)) is not None:
+        value = {name: getattr(value, name) for name in names}
+    if isinstance(value, dict):
+        parts = sorted(
+            codec.encode([_outline(codec, key), _outline(codec, part)]) for key, part in value.items()
+        )
+        return ["dict", blake2b(b"".join(parts)).digest()]
+    if kind is list or kind is tuple:
+        return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
+    return value
 
 
 def _ordered(value: Any, depth: int) -> Any:

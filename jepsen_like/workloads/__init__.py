@@ -22,6 +22,7 @@ from .durable import DurableWorkload
 from .entities import EntitiesWorkload
 from .groups import GroupsWorkload
 from .jobs import JobsWorkload
+from .keyed import KeyedWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
 from .partitioned import PartitionedWorkload
@@ -40,6 +41,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         JobsWorkload,
         PartitionedWorkload,
         DurableWorkload,
+        KeyedWorkload,
         RegisterWorkload,
         StoreWorkload,
         MessagesWorkload,

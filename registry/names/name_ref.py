@@ -43,6 +43,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.servers.late_calls import call_until
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
@@ -88,6 +89,8 @@ class NameRef(Ref[S_co]):
 
         async def call(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
+            if getattr(method, "_quorate_drops_late", False):
+                return await call_until(self, method, args, kwargs)
             repeats = REPEATS if getattr(method, "_quorate_idempotent", False) else 0
             request = Request(method_name(method), args, kwargs, None)
             if self._kernel.tracer is None:

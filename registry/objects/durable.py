@@ -6,23 +6,26 @@ The store has everything that a caller was told. So nothing has to be handed ove
 from asyncio import Future
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from inspect import isawaitable
 from types import CoroutineType
-from typing import Any
+from typing import Any, ClassVar
 
 from quorate.core import (
     CalleeExited,
     CallRejected,
     Exit,
+    TooLarge,
     call_method,
     current_log,
 )
 from quorate.core.servers.replies import expected_in
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
+from quorate.registry.routing.once import ONCE
 from quorate.registry.states.owned import Pending
 
+from .kept_replies import KeptReplies
 from .reminders import Unsaved
 from .singleton import LastSave, Singleton
 from .stored_state import CURRENT_MESSAGE, Message, StoredState, without_views
@@ -49,13 +52,25 @@ class Durable(Singleton[Any]):
       again from the store.
     """
 
+    once_for_s: ClassVar[float] = 86_400.0
+    """For so many seconds, an object keeps the key and the reply of a call through `Ref.once`."""
+
+    once_limit: ClassVar[int] = 100_000
+    """While an object keeps so many keys, it refuses calls with new ones."""
+
     _quorate_stored: StoredState | None = None
+    _quorate_kept: KeptReplies | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls._quorate_starts_plainly = False
         cls._quorate_checkpoint_version = 0  # `state_version` is that of `state`
-        cls._quorate_set_methods({name: _saving(method) for name, method in cls._quorate_methods.items()})
+        for setting in ("once_for_s", "once_limit"):
+            if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
+                raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
+        methods = cls._quorate_methods.items()
+        keyed = {name + ONCE: _keyed(method) for name, method in methods if name.isidentifier()}
+        cls._quorate_set_methods({name: _saving(method) for name, method in methods} | keyed)
 
     @property
     def state(self) -> StoredState:
@@ -86,12 +101,20 @@ class Durable(Singleton[Any]):
         )
         await stored._load()
         self._quorate_stored = stored
+        if self._quorate_kept is not None:
+            self._quorate_kept = None
+        if KeptReplies.any_in(stored):
+            await self._quorate_keep_replies().load()
 
         async def begin() -> None:
             await self._quorate_upgrade(stored)
             await super(Durable, self)._quorate_take_over(state)
 
         await _saved(stored, begin())
+
+    def _quorate_keep_replies(self) -> KeptReplies:
+        self._quorate_kept = KeptReplies(self.state, self.once_for_s, self.once_limit, _Process(self).warn)
+        return self._quorate_kept
 
     async def _quorate_save(self) -> None:
         if self.state._changing and self._quorate_cell.current_request() is not None:
@@ -152,6 +175,9 @@ class _Process:
         with suppress(CalleeExited):  # nobody waits for it
             self._control.submit(crash, concurrent=True).add_done_callback(Future.exception)
 
+    def warn(self, text: str) -> None:
+        self._kernel.limited_log.warning("%s %r %s", self._kind, self._name, text)
+
     def lost_change(self, where: str) -> None:
         self._kernel.limited_log.warning(
             "%s %r has changed a copy of %s in place, and has not assigned it, so that change is not saved. To save it, assign "
@@ -167,20 +193,46 @@ def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
     told = getattr(method, "_quorate_raises", ())
 
-    async def run(server: Durable, args: Any, kwargs: Any) -> Any:
-        result = call_method(method, server, args, kwargs)
-        return without_views(await result if type(result) is CoroutineType else result)
-
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
-        return await _saved(server.state, run(server, args, kwargs), told)
+        return await _saved(server.state, _run(method, server, args, kwargs), told)
 
     return saving
 
 
-async def _saved(state: StoredState, work: Awaitable[Any], told: tuple[type[Exception], ...] = ()) -> Any:
+def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
+    """The variant of a method for calls with a key."""
+
+    async def keyed(server: Durable, token: bytes, first: float | None, /, *args: Any, **kwargs: Any) -> Any:
+        state, kept, message = server.state, server._quorate_kept or server._quorate_keep_replies(), Message()
+        run = partial(_run, method, server, args, kwargs)
+        try:
+            return await _saved(state, kept.answer(token, first, method, message, run), (), message)
+        except Exception as error:
+            not_saved = error is state._failure or (
+                isinstance(error, ClaimLost) and error is not state._retired
+            )
+            if not_saved and not isinstance(error, TooLarge):
+                raise Unsaved(error) from error  # so the caller repeats the call
+            raise
+
+    vars(keyed)["_quorate_reentrant"] = hasattr(method, "_quorate_reentrant")
+    return keyed
+
+
+async def _run(method: Callable[..., Any], server: Durable, args: Any, kwargs: Any) -> Any:
+    result = call_method(method, server, args, kwargs)
+    return without_views(await result if type(result) is CoroutineType else result)
+
+
+async def _saved(
+    state: StoredState,
+    work: Awaitable[Any],
+    told: tuple[type[Exception], ...] = (),
+    message: Message | None = None,
+) -> Any:
     """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
-    CURRENT_MESSAGE.set(message := Message())
+    CURRENT_MESSAGE.set(message := message or Message())
     replies = True
     try:
         return await work

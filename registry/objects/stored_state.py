@@ -5,7 +5,7 @@ returns a copy, and what is in memory is what will be stored.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -29,6 +29,7 @@ class Message:
     """Stands for one message while it is handled."""
 
     over: bool = False
+    before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
 
 
 CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
@@ -180,7 +181,7 @@ class StoredState:
         self._first: dict[bytes, bytes] = {}  # to be saved with the first change
         self._closed = False
         self._timer: Timer | None = None
-        self._changing: set[Message] = set()  # messages in progress that have unsaved changes
+        self._changing: dict[Message, None] = {}  # messages in progress that have unsaved changes
         self._retired: ClaimLost | None = None  # nothing is saved any more
 
     def __getitem__(self, name: str) -> Any:
@@ -267,9 +268,18 @@ class StoredState:
             for part, data in some:
                 self._set(part, data)
 
+    def _own_rows(self) -> Mapping[bytes, bytes]:
+        """The table without a name, which belongs to the library."""
+        return self._tables.get(b"", {})
+
+    def _change_apart(self, part: bytes, data: bytes | None) -> None:
+        """Make a change that belongs to no message. It is saved with the next write."""
+        self._set(part, data)
+        self._unsaved[part] = data
+
     def _version(self) -> int | None:
         """None if nothing is stored."""
-        data = self._tables.get(b"", {}).get(VERSION[1:])
+        data = self._own_rows().get(VERSION[1:])
         return int(data) if data is not None else 0 if self._values or self._tables else None
 
     def _set_version(self, version: int, *, now: bool) -> None:
@@ -284,7 +294,7 @@ class StoredState:
         if (copies := self._copies.pop(message, None)) is not None and completed:
             self._report(copies.lost(over=True))
         if message in self._changing:
-            self._changing.remove(message)
+            del self._changing[message]
             if not completed:
                 self._abandon()
 
@@ -370,7 +380,7 @@ class StoredState:
         if self._set(part, data):
             self._unsaved[part] = data
             if message is not None:
-                self._changing.add(message)
+                self._changing[message] = None
             if data is not None and self._first:
                 self._change(*self._first.popitem())
             self._save_later()
@@ -387,6 +397,9 @@ class StoredState:
             self._write()
 
     def _write(self) -> None:
+        for message in list(self._changing):
+            if message.before_write is not None:
+                message.before_write()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -44,6 +44,7 @@ from quorate.core import (
 from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import current_call_chain
+from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
@@ -68,6 +69,7 @@ from .messages import (
     pack_content,
     size_of,
 )
+from .once import OnceRef
 from .route_machine import (
     HELD_LIMIT,
     HELD_LIMIT_BYTES,
@@ -132,6 +134,8 @@ class SingletonRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
+            if getattr(method, "_quorate_drops_late", False):
+                return call_until(self, method, args, kwargs)
             if getattr(method, "_quorate_idempotent", False):
                 return self._repeat(lambda ref: ref._call(method, args, kwargs))
             return self._call(method, args, kwargs)
@@ -173,6 +177,10 @@ class SingletonRef(Ref[S_co]):
                 ref = self.within(left_s)
         assert unknown is not None
         raise unknown
+
+    def once(self, key: object) -> Ref[S_co]:
+        """See `Ref.once`."""
+        return OnceRef(self, key)
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":
         """See `Ref.within`."""

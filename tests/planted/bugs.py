@@ -244,6 +244,12 @@ _ALL = (
         faults="kill,partition,pause",
     ),
     PlantedBug(
+        "reply-kept-in-memory",
+        "the reply to a call with a key is not saved, so the next owner runs the call again",
+        process.reply_kept_in_memory,
+        "keyed",
+    ),
+    PlantedBug(
         "due-reminder-displaced",
         "a reminder that is set again is forgotten, although it was due and has not been handled",
         process.due_reminder_displaced,

@@ -25,6 +25,7 @@ from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.objects.reminders import Reminder, Reminders
 from quorate.registry.objects.singleton import Singleton
+from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.shards.activation import Activation, Handed
 from quorate.registry.shards.shard import Shard
@@ -156,6 +157,19 @@ def idle_entity_erased() -> Planted:
 def job_recorded_before_its_state() -> Planted:
     """A run of a job is recorded without waiting for its changes to be saved."""
     return patch.object(Durable, "_quorate_save", Singleton._quorate_save)
+
+
+def reply_kept_in_memory() -> Planted:
+    """The reply to a call with a key is not written with the changes of that call."""
+    change = StoredState._change
+
+    def changing(self: StoredState, part: bytes, data: bytes | None, value: object = None) -> None:
+        if part.startswith(b"\0once"):
+            self._set(part, data)
+        else:
+            change(self, part, data, value)
+
+    return patch.object(StoredState, "_change", changing)
 
 
 def due_reminder_displaced() -> Planted:

@@ -47,6 +47,7 @@ from quorate.registry.shards.site import Site
 from tests.consensus.engines.raft.virtual import run_virtual
 from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put
+from tests.contract import test_keyed_calls as keyed
 from tests.contract import test_state as contract
 from tests.contract.ledgers import Checkpoints, DurableByReminderThatGoesOn, HandsOver
 from tests.contract.stage import staged, subject_of
@@ -516,6 +517,16 @@ def a_job_waits_for_its_state():
     return state._written.await_count == 1
 
 
+def a_key_outlives_its_owner():
+    async def main():
+        async with staged([subject_of("entity", keyed.Account)]) as stage:
+            first = await keyed.once(stage, "k", "pay")
+            stage.sim.kill("first")
+            return await keyed.once(stage, "k", "pay") == first
+
+    return simulate(main)
+
+
 def a_new_server_takes_no_write_for_a_while():
     async def main():
         async with Simulation(nodes=1, store="sql") as sim:
@@ -534,6 +545,7 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "half-a-message-is-kept": keeps_the_contract("entity", HandsOver, struck_by(contract.cut), 45.0),
     "idle-entity-erased": keeps_the_contract("entity", Checkpoints, struck_by(contract.move), 0.0),
     "job-recorded-before-its-state": a_job_waits_for_its_state,
+    "reply-kept-in-memory": a_key_outlives_its_owner,
     "due-reminder-displaced": keeps_the_contract(
         "singleton", DurableByReminderThatGoesOn, struck_by(contract.kill), 1.0
     ),

@@ -1,0 +1,107 @@
+"""The keyed workload: that of the singletons, with `Durable` ledgers whose calls carry their id as a key.
+
+A ledger enters an id each time that its method runs, and replies with the place of the id. Some ledgers are singletons, and the
+others entities.
+
+What must hold, besides all of the singletons workload: each key has one effect. Every reply to a key, also one long afterwards from
+another owner, is the place of that effect. No call ends with an unknown outcome before its own deadline.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import ClassVar
+
+from quorate.core import CallError, CallTimeout, Ref
+from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.node import Node
+from quorate.registry import Durable, SingletonStatus
+
+from .base import PlannedOp, on_all
+from .context import Outcome, RunContext
+from .entities import KEYS, EntityWithoutHandOver
+from .singletons import MIDWAY_S, Ledger, SingletonsWorkload
+
+SINGLETON = "ledger/0"
+CALL_S = 6.0  # long enough for a takeover, so that most calls are repeated to their end
+ASKED_AGAIN = 40  # keys at the end, of all ages
+
+
+class KeyedLedger(EntityWithoutHandOver, Durable):
+    """Keeps its ids by their places, so an id that is entered twice shows."""
+
+    def take_over(self, state: list[int] | None) -> None:
+        super().take_over(list(self.state["ids"].values()))
+
+    async def keep(self, ids: list[int]) -> None:
+        self.state["ids"][len(ids)] = -ids[-1]
+        await self.context.sleep(MIDWAY_S)
+        self.state["ids"][len(ids)] = ids[-1]
+
+
+class KeyedWorkload(SingletonsWorkload):
+    """The workload that the module docstring describes."""
+
+    name = "keyed"
+    doc = "calls with a key to Durable objects; each key has one effect and one reply"
+    excuses_losses = False
+    ledger: ClassVar[type[Ledger]] = KeyedLedger
+    keys: ClassVar[tuple[str, ...]] = (SINGLETON, *KEYS[:3])
+    others: ClassVar[Mapping[str, type[Ledger]]] = {}
+    moves = 0.06
+
+    async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
+        if key == SINGLETON:
+            return await super().find(node, key, timeout_s)
+        return node.entity(self._kinds[key], key)
+
+    def owned_as(self, node: Node, key: str) -> object:
+        return key if key == SINGLETON else node.singletons.partition_of(self._kinds[key], key)
+
+    def statuses(self, node: Node) -> list[SingletonStatus]:
+        return [*node.singletons.status(), *node.singletons.partitions()]
+
+    async def _enter(self, node: Node, op: PlannedOp) -> Outcome:
+        ref, clock, id_ = await self.find(node, op.key, CALL_S), node.runtime.clock, op.value["id"]
+        deadline = clock.monotonic() + CALL_S
+        try:
+            count = await ref.once(id_).within(CALL_S).call(self._kinds[op.key].enter, id_)
+        except CallError as error:
+            value = {**op.value, "error": type(error).__name__}
+            if error.outcome == "no":
+                return "fail", value
+            in_time = isinstance(error, CallTimeout) and clock.monotonic() > deadline - 0.01
+            return "info", value if in_time or node.singletons.draining else {**value, "early": str(error)}
+        return "ok", {**op.value, "count": count}
+
+    async def settle(self, context: RunContext) -> None:
+        await super().settle(context)
+        entered = [[op.key, id_] for op in context.history.notes("final") for id_ in op.value if id_ > 0]
+        some = entered[:: 1 + len(entered) // ASKED_AGAIN]
+        await on_all(context, self._ask_again, some)
+
+    async def _ask_again(self, context: RunContext, node: str, entered: list[tuple[str, int]]) -> None:
+        for key, id_ in entered[context.nodes.index(node) :: len(context.nodes)]:
+            with suppress(CallTimeout):
+                ref = await self.find(context.node(node), key, CALL_S)
+                count = await ref.once(id_).within(CALL_S).call(self._kinds[key].enter, id_)
+                context.note("witness", "again", key, {"id": id_, "count": count})
+
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        verdicts, windows = super().check(context)
+        history = context.history
+        final = {op.key: op.value for op in history.notes("final")}
+        ends = [op for op in history if op.f in ("act", "again") and isinstance(op.value, dict)]
+        replies = [op for op in ends if "count" in op.value and op.key in final]
+        problems = [
+            f"{op.key}: the key {op.value['id']} got the reply {op.value['count']}, which is not the place of its effect (entry {op.index})"
+            for op in replies
+            if final[op.key][op.value["count"] - 1 : op.value["count"]] != [op.value["id"]]
+        ]
+        problems += [
+            f"{op.key}: the key {op.value['id']} had an unknown outcome before its deadline: {op.value['early']} (entry {op.index})"
+            for op in ends
+            if "early" in op.value
+        ]
+        told = f"{len(replies):,} replies name the one effect of their key"
+        return [*verdicts, judge("keys", problems, len(replies), told)], windows

@@ -1,0 +1,149 @@
+"""The replies that a `Durable` keeps for calls with a key. `routing/once.py` is the caller's side.
+
+A reply is a part of the state, so one write has both the changes of a call and its reply. If changes of the call are saved before it has
+returned, a mark goes with them. So a state never has a change of a call without a record of its key.
+
+    \\0once<digest of the key>    when the call began, the kind of its reply or BEGUN, the digest of its arguments; then the reply
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from heapq import heappop, heappush
+from struct import Struct
+
+from quorate.core import CallRejected, Exit, encode_value, slices
+from quorate.core.servers.replies import LATER, for_the_caller
+from quorate.core.values.pid import NO_REPLY
+from quorate.registry.routing.messages import encode_failure
+from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
+
+from .stored_state import AT_ONCE, Message, StoredState
+
+ROW = b"once"  # in the table without a name
+HEAD = Struct(f">dh{DIGEST_BYTES}s")
+EXPIRED_AT_ONCE = 2  # more than a call adds
+BYTES_A_KEY, LEAST_BYTES = 160, 16 * 1024 * 1024  # what the replies may take together
+NEARLY_FULL = 0.8
+
+Answer = tuple[int, bytes]
+
+
+class KeptReplies:
+    """Those of one activation. A key is kept for `for_s` seconds. With `limit` keys, new ones are refused, and none is given up."""
+
+    __slots__ = ("_by_age", "_for_s", "_limit", "_running", "_size_bytes", "_state", "_warn")
+
+    def __init__(self, state: StoredState, for_s: float, limit: int, warn: Callable[[str], None]) -> None:
+        self._state = state
+        self._for_s = for_s
+        self._limit = limit
+        self._warn = warn
+        self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
+        self._size_bytes = 0
+        self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
+
+    @staticmethod
+    def any_in(state: StoredState) -> bool:
+        return any(row.startswith(ROW) for row in state._own_rows())
+
+    async def load(self) -> None:
+        async for some in slices(self._state._own_rows().items(), AT_ONCE):
+            for row, data in some:
+                if row.startswith(ROW):
+                    heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
+                    self._size_bytes += len(data)
+
+    async def answer(
+        self,
+        token: bytes,
+        first: float | None,
+        method: object,
+        message: Message,
+        run: Callable[[], Awaitable[object]],
+    ) -> Answer:
+        """Return the kept reply, or a refusal, or else `run` the method. The reply counts when the state is saved."""
+        row, arguments, state = ROW + token[:DIGEST_BYTES], token[DIGEST_BYTES:], self._state
+        while row in self._running:  # the method is `@reentrant`
+            ended = self._running[row] = self._running[row] or asyncio.get_running_loop().create_future()
+            await asyncio.shield(ended)
+        now, data = state._clock.wall(), state._own_rows().get(row)
+        if data is not None:
+            at, kind, known = HEAD.unpack_from(data)
+            if first is not None or now < at + self._for_s:
+                if known != arguments:
+                    return (
+                        REUSED,
+                        b"was refused: that key was used for another method or other arguments. Nothing happened",
+                    )
+                if kind != BEGUN:
+                    return kind, data[HEAD.size :]
+                if not hasattr(method, "_quorate_idempotent"):
+                    return BEGUN, (
+                        b"has ended without a reply, after a part of its changes was saved, and is not run again. Read the "
+                        b"state, then decide; if the method can go on from there, mark it @idempotent"
+                    )
+        elif first is not None and now >= first + self._for_s:
+            return FORGOTTEN, b"was first made more than once_for_s ago, so its outcome is unknown"
+        elif (refusal := self._make_room(now)) is not None:
+            return FULL, refusal
+        keep = partial(self._keep, row, now, arguments)
+        message.before_write, self._running[row] = partial(keep, BEGUN, b""), None
+        try:
+            result = await run()
+            if result is LATER:
+                raise TypeError(
+                    "a call with a key cannot reply later, because its reply is saved with its changes"
+                )
+            return keep(*encode_value(state._codec, result))
+        except Exit as end:
+            if end.reply is NO_REPLY:
+                keep(BEGUN, b"")
+            else:
+                end.reply = keep(*encode_value(state._codec, end.reply))
+            raise
+        except CallRejected:
+            raise
+        except BaseException as error:
+            if (told := for_the_caller(method, error)) is None:
+                raise
+            return keep(*encode_failure(state._codec, told))
+        finally:
+            message.before_write = None
+            if (waited := self._running.pop(row)) is not None:
+                waited.set_result(None)
+
+    def _keep(self, row: bytes, at: float, arguments: bytes, kind: int, body: bytes) -> Answer:
+        before, data = self._state._own_rows().get(row), HEAD.pack(at, kind, arguments) + body
+        if before is None:
+            heappush(self._by_age, (at, row))
+        self._size_bytes += len(data) - len(before or b"")
+        self._state._change(b"\0" + row, data)
+        return kind, body
+
+    def _make_room(self, now: float) -> bytes | None:
+        """Delete the oldest keys if they have expired. Returns why there is no room for another, or None."""
+        by_age, limit_bytes, deleted = self._by_age, max(LEAST_BYTES, BYTES_A_KEY * self._limit), 0
+        while True:
+            share = max(len(by_age) / self._limit, self._size_bytes / limit_bytes)
+            if (
+                not by_age
+                or now < by_age[0][0] + self._for_s
+                or deleted >= (EXPIRED_AT_ONCE if share < 1 else AT_ONCE)
+            ):
+                break
+            row, deleted = heappop(by_age)[1], deleted + 1
+            data = self._state._own_rows()[row]
+            if now < (at := HEAD.unpack_from(data)[0]) + self._for_s or row in self._running:
+                heappush(by_age, (now if row in self._running else at, row))  # it was used again
+            else:
+                self._size_bytes -= len(data)
+                self._state._change_apart(b"\0" + row, None)
+        if share < NEARLY_FULL:
+            return None
+        kept = (
+            f"keeps {len(by_age):,} keys of calls, with {self._size_bytes:,} bytes of replies. Its limits are {self._limit:,} keys "
+            f"and {limit_bytes:,} bytes: raise once_limit of its class, or lower once_for_s ({self._for_s:g})"
+        )
+        self._warn(kept)
+        return None if share < 1 else f"was refused, and nothing happened. The object {kept}".encode()

@@ -1,0 +1,144 @@
+"""The caller's side of a call with a key: it is repeated until its outcome is known. `objects/kept_replies.py` is the other side.
+
+The call goes to a variant of the method, with two more arguments in front. The first is the *token*: digests of the key, and of the
+method with its arguments. The second is None, or in a repetition the time of the first attempt. The variant returns a kind and a body:
+those of an encoded reply, or one of the refusals below and a text.
+"""
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+from quorate.consensus import OutcomeUnknown
+from quorate.core import (
+    Backoff,
+    CallTimeout,
+    GenServer,
+    NoProcess,
+    NotCallable,
+    QuorateError,
+    Ref,
+    canonical,
+    method_name,
+    sleep,
+)
+from quorate.core.servers.late_calls import Variant
+from quorate.core.values.canonical import fingerprint
+from quorate.registry.errors import KeyReused, PartlyDone, TooManyKeys
+
+from .messages import decode_answer
+
+ONCE = " (with a key)"
+DIGEST_BYTES = 16  # of each half of a token. It is stored, as are the kinds
+BEGUN, REUSED, FULL, FORGOTTEN = range(-1, -5, -1)
+FIRST_DELAY_S, MAX_DELAY_S = 0.02, 0.5
+_REFUSALS: dict[int, type[QuorateError]] = {BEGUN: PartlyDone, REUSED: KeyReused, FULL: TooManyKeys}
+
+S_co = TypeVar("S_co", bound=GenServer, covariant=True)
+
+
+class OnceRef(Ref[S_co]):
+    """A reference whose calls carry a key. See `Ref.once`."""
+
+    __slots__ = ("_digest", "_key", "_ref")
+
+    def __init__(self, ref: Ref[S_co], key: object) -> None:
+        if key is None or key in ("", b""):
+            raise ValueError(
+                f'once() needs a key that tells this call from others, such as "payment-17", not {key!r}'
+            )
+        self._kernel, self._timeout_s = ref._kernel, ref._timeout_s
+        self._ref, self._key = ref, key
+        self._digest = blake2b(canonical(key), digest_size=DIGEST_BYTES).digest()
+
+    if not TYPE_CHECKING:  # the signatures are those of `Ref`
+
+        @property
+        def pid(self):
+            return self._ref.pid
+
+        def call(self, method, /, *args, **kwargs):
+            """See `Ref.once`."""
+            return self._call(method, args, kwargs)
+
+        def cast(self, *args, **kwargs):
+            """Raises `TypeError`."""
+            self._only_calls()
+
+        send = stream = cast
+
+    def _only_calls(self) -> NoReturn:
+        raise TypeError(
+            f"only `call` can have a key, so nothing was sent: use ref.once({self._key!r:.100}).call(...)"
+        )
+
+    async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        kernel, name, limit_s = self._kernel, method_name(method), self._timeout_s
+        variant = Variant(name + ONCE, drops_late=hasattr(method, "_quorate_drops_late"))
+        token = self._digest + fingerprint(kernel.codec, (name, *args), kwargs, DIGEST_BYTES)
+        began, first, backoff = kernel.clock.monotonic(), kernel.clock.wall(), None
+        call: Any = self._ref.call
+        while True:
+            try:
+                kind, body = await call(variant, token, None if backoff is None else first, *args, **kwargs)
+                if kind in (FULL, REUSED):
+                    raise self._refusal(name, kind, body)
+                break
+            except CallTimeout as error:
+                raise self._unknown(name, str(error)) from None
+            except OutcomeUnknown as error:
+                last: Exception = error
+            except QuorateError as error:
+                if error.outcome != "no" or isinstance(error, KeyReused):
+                    raise
+                if backoff is None:
+                    if isinstance(error, NotCallable) and ONCE in str(error):
+                        raise NotCallable(
+                            f"{error}. A call with a key needs a public method of a Durable class, on a node of this release"
+                        ) from None
+                    raise
+                if isinstance(error, NoProcess):  # for good: it was removed, or this node stops
+                    raise self._unknown(name, f"{last}; then {error}") from None
+                last = error
+            backoff = backoff or Backoff(FIRST_DELAY_S, MAX_DELAY_S)
+            delay_s = backoff.next_s()
+            if limit_s is not None:
+                delay_s = min(delay_s, max(0.0, began + limit_s - kernel.clock.monotonic()))
+            await sleep(kernel.clock, delay_s)
+            if limit_s is not None:
+                if (left_s := began + limit_s - kernel.clock.monotonic()) <= 0:
+                    raise self._unknown(name, f"no reply within {limit_s:g} s; last: {last}")
+                call = self._ref.within(left_s).call
+        if kind < 0:
+            raise self._refusal(name, kind, body)
+        value, raised = decode_answer(kernel.codec, kind, body)
+        if raised is not None:
+            raise raised
+        return value
+
+    def _refusal(self, name: str, kind: int, text: bytes) -> QuorateError:
+        return _REFUSALS.get(kind, CallTimeout)(f"{self._described(name)} {text.decode()}")
+
+    def _unknown(self, name: str, why: str) -> CallTimeout:
+        return CallTimeout(
+            f"{self._described(name)} can be repeated with that key, to learn its outcome: {why}"
+        )
+
+    def _described(self, name: str) -> str:
+        return f"the call of {name} with the key {self._key!r:.100} to {self._ref}"
+
+    def once(self, key: object) -> "OnceRef[S_co]":
+        """The same reference with another key."""
+        return OnceRef(self._ref, key)
+
+    def within(self, timeout_s: float | None) -> "OnceRef[S_co]":
+        """See `Ref.within`."""
+        return OnceRef(self._ref.within(timeout_s), self._key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, OnceRef) and (self._ref, self._digest) == (other._ref, other._digest)
+
+    def __hash__(self) -> int:
+        return hash((self._ref, self._digest))
+
+    def __repr__(self) -> str:
+        return f"{self._ref}.once({self._key!r:.100})"
