@@ -14,6 +14,7 @@ QuorateError
         ├── TooManyKeys     (also a Busy and a CallError) the object keeps no more keys of calls; nothing happened
         ├── PartlyDone      (also a CallError) a call with a key has saved a part of its changes, and has no reply
         ├── StateUnavailable    the state store does not reply, lacks the state, or is another cluster's: see the message
+        ├── IncompleteListing   some partitions of entities have not answered: see `missing`, and ask again
         ├── StaleFence      the state store has a later owner, or has lost writes; nothing was stored
         └── SingletonConflict   a singleton (perhaps of another class) has the name
 
@@ -143,6 +144,26 @@ class PartlyDone(SingletonError, CallError):
 
 class StateUnavailable(SingletonError):
     """A `Durable` singleton or entity does not start, because its state cannot be loaded. Its callers get `DoesNotStart`."""
+
+
+class IncompleteListing(SingletonError):
+    """Some partitions have not answered, so the class may have more entities than the `found` ones.
+
+    `missing` says why, by the number of each partition.
+    """
+
+    def __init__(self, kind: str, missing: dict[int, str], found: int) -> None:
+        numbers = ", ".join(map(str, list(missing)[:5])) + ", ..." * (len(missing) > 5)
+        which = (
+            f"partition {numbers} is" if len(missing) == 1 else f"{len(missing)} partitions ({numbers}) are"
+        )
+        reasons = "; ".join(list(dict.fromkeys(missing.values()))[:3])
+        super().__init__(
+            f"the answer about the entities of {kind} is incomplete, because {which} missing: {reasons}"
+        )
+        self.kind = kind
+        self.missing = missing
+        self.found = found
 
 
 class StaleFence(SingletonError):

@@ -25,7 +25,7 @@ from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
-from quorate.registry.routing.messages import MESSAGE, RECONCILE, REMINDER
+from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
 from .children import Children
@@ -226,6 +226,7 @@ class Singleton(GenServer, Generic[State]):
             cls._quorate_hand_over is Singleton._quorate_hand_over and not iscoroutinefunction(cls.hand_over)
         )
         own: dict[str, Callable[..., Any]] = {
+            DELETE: _delete,
             MESSAGE: _message,
             RECONCILE: _reconcile,
             REMINDER: remind,
@@ -484,6 +485,11 @@ def _needed_arguments(method: Callable[..., object]) -> tuple[str, ...]:
 
 def _message(server: Singleton[Any], message: object) -> object:
     return server.handle_info(message)
+
+
+async def _delete(server: Singleton[Any]) -> bool:
+    await server._quorate_host().retire(server.fence)
+    return True
 
 
 async def _reconcile(

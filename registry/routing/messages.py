@@ -34,6 +34,7 @@ from .route_machine import RoutedMessage
 MESSAGE = "(message)"  # the method that handles a plain message, in its turn
 RECONCILE = "(reconcile)"  # the one that offers parked state
 REMINDER = "(reminder)"  # the one that handles a reminder
+DELETE = "(delete)"  # the one that deletes an entity
 ENTITY = "(entity)"  # the one that passes (key, method, args, kwargs) on to an entity
 
 DOES_NOT_START = 100  # the kind of an answer, beside those of `core`
