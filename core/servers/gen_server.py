@@ -101,6 +101,9 @@ class GenServer:
     @property
     def process(self) -> Process:
         """This server as a process: send, link, monitor, exit, register, spawn and so on."""
+        return self._quorate_process()
+
+    def _quorate_process(self) -> Process:
         return Process(self._quorate_cell)
 
     def caller(self) -> From[Any]:

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
 from inspect import isawaitable
 from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
@@ -28,14 +27,13 @@ from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.children import Children
 from quorate.registry.objects.reminders import Reminders
-from quorate.registry.objects.schedule import job_id
 from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
 from quorate.registry.objects.versions import marked, require_readable, version_of
-from quorate.registry.records.keys import JOBS, decode_name
-from quorate.registry.records.singleton_records import decode_jobs, encode_jobs
+from quorate.registry.records.keys import decode_name
 from quorate.registry.states.owned import Owned, Pending
 
-from .lease import GuardedRecord, Lease, Write
+from .job_keeper import JobKeeper
+from .lease import GuardedRecord, Lease
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
 from .message import Message
 from .pacer import Countdown
@@ -99,7 +97,7 @@ class Activation:
         self.error: object = None
         self._acted = False  # see `used`
         self._children: Children | None = None
-        self._jobs: GuardedRecord | None = None  # until when its periodic jobs have run
+        self._jobs: JobKeeper | None = None
         self._retiring: Pending[Exception | None] | None = None  # the deletion, while it is in progress
         self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
 
@@ -446,30 +444,16 @@ class Activation:
         if self.control is not None and self.control.gate_open():
             self.step(Event.DROP)
 
-    def _job_record(self) -> GuardedRecord:
-        if self._jobs is None:
-            key = JOBS + (self.key or self.shard.lease.name)
-            self._jobs = GuardedRecord(key, self.shard.site.store.peek(key).value)
-        return self._jobs
-
-    def _jobs_done(self) -> dict[str, float]:
-        last = self._job_record().last
-        return {} if last is None else decode_jobs(self.shard.site.codec, last)
-
-    def job_done(self, job: str) -> float | None:
-        return self._jobs_done().get(job)
-
-    async def set_job_done(self, job: str, until: float) -> None:
-        """Tries until the store has it. Jobs that the class no longer has are forgotten."""
+    def job_records(self) -> JobKeeper:
         shard = self.shard
-        kept = {job_id(name, schedule) for name, schedule in shard.kind._quorate_jobs.items()}
-
-        def change() -> Write:
-            done = {one: time for one, time in self._jobs_done().items() if one in kept} | {job: until}
-            return Write(encode_jobs(shard.site.codec, done), guards=shard.exists(self))
-
-        if not await shard.lease.persist(partial(self._job_record().write, shard.lease, change)):
-            raise ClaimLost(self.term, self.fence)
+        if self._jobs is None:
+            self._jobs = JobKeeper(
+                shard.lease,
+                self.key or shard.lease.name,
+                shard.kind._quorate_jobs,
+                lambda: None if self.stage in DELETED else shard.exists(self),
+            )
+        return self._jobs
 
     async def retire(self, fence: int) -> None:
         """The deletion runs in a task of the node. It goes on if the caller is cancelled, and no message begins meanwhile."""

@@ -29,6 +29,7 @@ from quorate.registry.shards.site import HostConfig, Site
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 
+from .dropped_jobs import DroppedJobs
 from .host import Host
 from .member_record import MemberRecord
 
@@ -66,6 +67,7 @@ class Parts:
         self.host = Host(Site(node, store, directory, transport, config, self._ref, states), Parking(disk))
         self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
         self.sweeper = Sweeper(self.host.site.stores)
+        self._dropped_jobs = DroppedJobs(self.host.site)
         self.record = record(self.host)
         self.controller = Controller(
             node, store, directory, transport, clear=self.wants.clear, max_moves=max_moves, settle_s=settle_s
@@ -83,6 +85,7 @@ class Parts:
         """`get(name)` has a singleton run."""
         self.transport.submit(self.directory.open)
         self.sweeper.open()
+        self._dropped_jobs.open()
         offer_unlisted(self.host.site, self.router.ref, self._disk)
         if self._store.session.id:
             self._session_changed(self._store.session.id, True)
@@ -95,6 +98,7 @@ class Parts:
         self._leader_watch.cancel()
         self.directory.close()
         self.sweeper.close()
+        self._dropped_jobs.close()
         await self.host.site.kill_children()
         await self.router.close()
         await self.transport.close()
