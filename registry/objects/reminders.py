@@ -3,18 +3,23 @@
 The coordination store keeps them. The owner of a singleton or a partition loads them when it starts, and delivers each as a message
 when it is due. A reminder is deleted, or set to its next time, when its method has returned. So it runs at least once.
 
+A delivery is recorded before its method is called. If its end is not recorded, it was *interrupted*: perhaps the method has ended its
+object or its node. It is then repeated after growing delays, and given up after `ATTEMPTS` interruptions in a row. A method that
+raises is repeated without limit.
+
 A reminder that is replaced while its method runs, or by a start after it has come due, is still owed. It is kept under a second name
 (`OWED`) until it was handled.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 from heapq import heapify, heappop, heappush
-from inspect import isawaitable
+from inspect import isawaitable, signature
 from itertools import count
 from math import floor, inf
-from typing import Any
+from typing import Any, Literal
 
 from quorate.core import (
     Backlog,
@@ -25,16 +30,25 @@ from quorate.core import (
     TooLarge,
     backoff_s,
     call_method,
-    current_log,
     pack,
+    safe_repr,
     slices,
     unpack,
 )
+from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
+from quorate.hashing import hash64
 from quorate.registry.logs import LOGGER
+from quorate.registry.records.keys import decode_name
 from quorate.registry.states.owned import Owned, Pending
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
+# Before the repetitions of an interrupted one; each may be up to twice as long. The first death is seldom the reminder's fault.
+REPEAT_AFTER_S = (0.0, 5.0, 15.0, 30.0)
+ATTEMPTS = len(REPEAT_AFTER_S) + 1
+PAUSE_S = 600.0  # at least, between a time of a periodic reminder that was given up and its next one
+AHEAD_S = 60.0  # by which a record may be ahead of this node's clock without a warning
+LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 SET_S = 1.0  # by which the wall clock may move against the monotonic one unnoticed
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
@@ -43,6 +57,22 @@ REMINDER_BYTES = 16 * 1024  # of its name and its arguments
 LATEST = 2.0**36  # in seconds since 1970; two thousand years from now
 OWED = "\0owed"  # at the end of a name
 AT_ONCE = 500  # reminders that are loaded in one turn of the loop
+
+
+@dataclass(frozen=True, slots=True)
+class ReminderStatus:
+    """A reminder, for the operator. `due` is in seconds since 1970. `attempts` have failed in a row, the last with `error`.
+
+    One that has "failed" was given up. If it is periodic, it is tried again at `due`.
+    """
+
+    name: str
+    method: str
+    due: float
+    every_s: float | None
+    state: Literal["waiting", "running", "retrying", "failed"]
+    attempts: int
+    error: str | None
 
 
 @dataclass(eq=False, slots=True)
@@ -61,6 +91,9 @@ class Reminder:
     longest_s: float | None = None
     tries: int = 0
     until: float = 0.0
+    begun: bool = False  # the store has the start of a delivery, and not its end
+    interruptions: int = 0  # in a row
+    error: str | None = None  # of the last delivery
     waits: bool = field(default=False, init=False)  # it is in the heap
     runs: bool = field(default=False, init=False)  # its method is in progress
 
@@ -72,35 +105,90 @@ class Reminder:
     def is_for_a_time(self) -> bool:
         return self.longest_s is None and not self.until
 
+    @property
+    def given_up(self) -> bool:
+        """Whether it is kept only to be shown."""
+        return self.interruptions >= ATTEMPTS and self.every_s is None
+
+    def status(self) -> ReminderStatus:
+        state: Literal["waiting", "running", "retrying", "failed"] = "retrying" if self.tries else "waiting"
+        if self.begun or self.interruptions >= ATTEMPTS:
+            state = "running" if self.begun else "failed"
+        name = self.name.removesuffix(OWED)
+        return ReminderStatus(name, self.method, self.due, self.every_s, state, self.tries, self.error)
+
     def repeats(self, other: "Reminder") -> bool:
         """Whether both make the same call with the same period."""
         same = (self.method, self.arguments, self.every_s) == (other.method, other.arguments, other.every_s)
         return same and self.every_s is not None
 
+    def is_ahead(self, now: float) -> bool:
+        """Whether it was stored by a clock that was far ahead of this one."""
+        return self.longest_s is not None and self.due - now > self.longest_s + AHEAD_S
+
     def left_s(self, now: float) -> float:
         """How long it has to wait. Negative if it is overdue."""
-        left_s = self.due - now if self.longest_s is None else min(self.due - now, self.longest_s)
-        return min(self.until - now, MAX_DELAY_S) if self.until else left_s
+        if self.until:
+            return min(self.until - now, MAX_DELAY_S)
+        if self.every_s is not None and self.every_s == self.longest_s and self.is_ahead(now):
+            return (self.due - now) % self.every_s  # otherwise each move would begin the period again
+        return self.due - now if self.longest_s is None else min(self.due - now, self.longest_s)
 
     def following(self, now: float) -> "Reminder | None":
         """What replaces it after it was handled. Times that have passed meanwhile are left out."""
         if self.every_s is None:
             return None
-        periods = max(0, floor((now - self.due) / self.every_s)) + 1
-        return replace(
-            self, due=self.due + periods * self.every_s, longest_s=self.every_s, tries=0, until=0.0
-        )
+        due = self._time_after(now, self.every_s)
+        return Reminder(self.key, self.name, self.method, self.arguments, due, self.every_s, self.every_s)
 
-    def postponed(self, now: float) -> "Reminder":
-        """What replaces it after a failure."""
-        return replace(
-            self, tries=self.tries + 1, until=now + backoff_s(self.tries, FIRST_DELAY_S, MAX_DELAY_S)
+    def postponed(self, now: float, error: str) -> "Reminder":
+        """What replaces it after its method has raised, or could not be called."""
+        until = now + backoff_s(self.tries, FIRST_DELAY_S, MAX_DELAY_S)
+        return replace(self, tries=self.tries + 1, until=until, begun=False, interruptions=0, error=error)
+
+    def interrupted(self, now: float) -> "Reminder":
+        """What replaces it after a delivery without an end."""
+        error = "its object or its node has ended while it ran"
+        later = replace(
+            self,
+            tries=self.tries + 1,
+            until=0.0,
+            begun=False,
+            interruptions=self.interruptions + 1,
+            error=error,
         )
+        if later.interruptions < ATTEMPTS:
+            # Those that ran beside the one that ends the node must not meet it again, or they would be given up with it.
+            spread = 1 + hash64(pack([self.key, self.name, self.tries])) % 1000 / 1000
+            later.until = now + REPEAT_AFTER_S[self.interruptions] * spread
+        elif self.every_s is not None:
+            later.due = self._time_after(now + PAUSE_S, self.every_s)
+            later.longest_s = later.due - now
+        return later
+
+    def _time_after(self, time: float, every_s: float) -> float:
+        """The next time of the period. It is after `due`, unless that is from a clock that was far ahead."""
+        periods = floor((time - self.due) / every_s)
+        return self.due + ((periods if self.due > time + AHEAD_S else max(0, periods)) + 1) * every_s
 
     def encode(self, name: str) -> bytes:
-        """The record of the reminder under this name. One that is owed does not repeat."""
+        """The record of the reminder under this name. One that is owed does not repeat. Older nodes read seven fields."""
         every_s = None if name.endswith(OWED) else self.every_s
-        return pack([self.method, self.arguments, self.due, every_s, self.longest_s, self.tries, self.until])
+        first = [self.method, self.arguments, self.due, every_s, self.longest_s, self.tries, self.until]
+        return pack([*first, self.begun, self.interruptions, self.error])
+
+    @staticmethod
+    def decode(part: bytes, data: bytes) -> "Reminder":
+        return Reminder(*unpack(part), *unpack(data)[:10])
+
+
+def statuses_in(parts: Mapping[bytes, bytes], key: bytes) -> list[ReminderStatus]:
+    """The reminders of one entity, from the stored ones of its partition."""
+    return _statuses(Reminder.decode(part, data) for part, data in parts.items() if unpack(part)[0] == key)
+
+
+def _statuses(reminders: Iterable[Reminder]) -> list[ReminderStatus]:
+    return sorted((one.status() for one in reminders), key=lambda one: (one.due, one.name))
 
 
 def first_time(now: float, after_s: float | None, at: datetime | None, every_s: float | None) -> float:
@@ -145,33 +233,100 @@ class Due:
     def fail(self, error: Exception) -> None:
         self.reminders.delivered(self.reminder, failed=True)
 
-    async def handle(self, call: Callable[[Reminder], Awaitable[bool]]) -> None:
-        """Make the call, if the reminder is current. It returns False if it could not be made."""
+    async def handle(self, call: Callable[[], Awaitable[None]]) -> None:
+        """Record the delivery, make the call, and record its end."""
         reminders, reminder = self.reminders, self.reminder
+        await reminders.begin(reminder)
         if not self.current:
             return
         try:
             reminder.runs = True
             try:
-                made = await call(reminder)
+                await call()
             finally:
                 reminder.runs = False
-        except Unsaved:
-            await reminders.handled(reminder, reminder.postponed)
+        except (Exception, SystemExit, Exit) as error:
+            on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
+            failed = partial(reminder.postponed, error=safe_repr(error, 200))
+            await reminders.handled(reminder, reminder.following if on_purpose else failed)
             raise
-        except Exit:  # on purpose
-            await reminders.handled(reminder, reminder.following)
-            raise
-        except Exception:
-            await reminders.handled(reminder, reminder.postponed)
-            raise
-        await reminders.handled(reminder, reminder.following if made else reminder.postponed)
+        await reminders.handled(reminder, reminder.following)
+
+
+async def remind(server: Any, delivery: Due) -> None:
+    """Handle the message that a reminder of a `Singleton` is due."""
+    reminder, kernel = delivery.reminder, server._quorate_cell.kernel
+    if not delivery.current:
+        return
+    try:
+        method, args = _call_in(server, reminder)
+    except (LookupError, TypeError, DecodeError) as error:
+        await _cannot_call(server, delivery, str(error))
+        return
+
+    async def call() -> None:
+        every_s = reminder.every_s
+        overrun = kernel.clock.call_later(max(every_s, SET_S), overran, every_s) if every_s else None
+        try:
+            if isawaitable(result := call_method(method, server, args, {})):
+                await result
+        except BaseException as error:
+            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
+                raise
+        finally:
+            if overrun is not None:
+                overrun.cancel()
+
+    def overran(every_s: float) -> None:
+        delivery.reminders.log(reminder.key).warning(
+            "the reminder %r of %r has run for longer than its period of %g s. Other messages wait for it, and the times that pass "
+            "meanwhile are skipped",
+            reminder.name.removesuffix(OWED),
+            server.name,
+            every_s,
+        )
+
+    await delivery.handle(call)
+
+
+def _call_in(server: Any, reminder: Reminder) -> tuple[Callable[..., object], Any]:
+    """The method and the arguments. This raises if another version of the class has set a reminder that does not fit this one."""
+    if (method := server._quorate_methods.get(reminder.method)) is None:
+        raise LookupError("there is no such public method")
+    args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
+    signature(method).bind(server, *args)
+    return method, args
+
+
+async def _cannot_call(server: Any, delivery: Due, cause: str) -> None:
+    """Keep the reminder for a version of the class that can handle it."""
+    reminder, name = delivery.reminder, delivery.reminder.name.removesuffix(OWED)
+    error = f"cannot call {type(server).__qualname__}.{reminder.method}: {cause:.200}"
+    if error != reminder.error or reminder.tries % LOG_EACH == 0:
+        delivery.reminders.log(reminder.key).error(
+            "the reminder %r of %r %s. It is kept, and tried again within a minute. If you have renamed or changed the "
+            "method, keep one with the old name and arguments that calls the new one. To drop the reminder, call "
+            "`await self.cancel_reminder(%r)` in take_over",
+            name,
+            server.name,
+            error,
+            name,
+        )
+    await delivery.reminders.handled(reminder, partial(reminder.postponed, error=error))
 
 
 class Reminders:
     """The reminders of one ownership. Changes count when the store has them, and raise `ClaimLost` and `TooLarge`."""
 
-    def __init__(self, owned: Owned, clock: Clock, backlog: Backlog, deliver: Callable[[Due], None]) -> None:
+    def __init__(
+        self,
+        owned: Owned,
+        clock: Clock,
+        backlog: Backlog,
+        deliver: Callable[[Due], None],
+        log: Callable[[bytes], SafeLogger] = lambda key: SafeLogger(LOGGER),
+    ) -> None:
+        self.log = log  # for records about an entity
         self._owned = owned
         self._clock = clock
         self._backlog = backlog
@@ -202,7 +357,14 @@ class Reminders:
         if self._loading is not None:
             await self._loading.result()
         own = self._by_key.get(key, {})
-        return {name: reminder for name, reminder in own.items() if not name.endswith(OWED)}
+        return {
+            name: reminder for name, reminder in own.items() if not (name.endswith(OWED) or reminder.given_up)
+        }
+
+    async def statuses(self, key: bytes) -> list[ReminderStatus]:
+        """All reminders of an entity, also those that were given up."""
+        await self.of(key)
+        return _statuses(self._by_key.get(key, {}).values())
 
     async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> None:
         """Set a reminder. `starts`: its object is starting. `timed`: it has a first time, and not only a period."""
@@ -217,7 +379,7 @@ class Reminders:
         def changes() -> dict[str, Reminder | None]:
             own, name = self._by_key.get(reminder.key, {}), reminder.name
             earlier, owed = own.get(name), own.get(name + OWED)
-            if earlier is not None:
+            if earlier is not None and not earlier.given_up:
                 if starts and not timed and earlier.repeats(reminder):
                     return {}
                 if earlier.runs or (starts and (not earlier.waits or earlier.due <= self._clock.wall())):
@@ -242,27 +404,72 @@ class Reminders:
     def is_current(self, reminder: Reminder) -> bool:
         return self._by_key.get(reminder.key, {}).get(reminder.name) is reminder
 
+    async def begin(self, reminder: Reminder) -> None:
+        """Record that a delivery begins, if the reminder is current."""
+
+        async def attempt() -> None:
+            if self.is_current(reminder):
+                record = replace(reminder, begun=True).encode(reminder.name)
+                await self._owned.save_reminders({pack([reminder.key, reminder.name]): record})
+                reminder.begun = True
+
+        await self._owned.run(attempt).result()
+
     async def handled(self, reminder: Reminder, following: Callable[[float], Reminder | None]) -> None:
-        await self._change(
-            reminder.key,
-            lambda: {reminder.name: following(self._clock.wall())} if self.is_current(reminder) else {},
-        ).result()
+        await self._replace(reminder, following).result()
 
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
         self._under_way.pop(reminder, None)
         if failed and self.is_current(reminder) and not reminder.waits:
-            later = reminder.postponed(self._clock.wall())
-            reminder.tries, reminder.until = later.tries, later.until
-            self._schedule(reminder)
+            if reminder.begun:
+                self._replace(reminder, partial(self._interrupted, reminder))
+            else:  # the message has not reached the object
+                later = reminder.postponed(self._clock.wall(), "its object does not start, or has stopped")
+                reminder.tries, reminder.until, reminder.error = later.tries, later.until, later.error
+                self._schedule(reminder)
         self._arm()
 
     # Internal
 
     async def _load(self) -> None:
+        ahead, now = None, self._clock.wall()
         async for some in slices((await self._owned.load_reminders()).items(), AT_ONCE):
             for part, data in some:
-                key, name = unpack(part)
-                self._put(key, name, Reminder(key, name, *unpack(data)[:7]))
+                reminder = Reminder.decode(part, data)
+                self._put(reminder.key, reminder.name, reminder)
+                ahead = reminder if reminder.is_ahead(now) else ahead
+                if reminder.begun:
+                    self._replace(reminder, partial(self._interrupted, reminder))
+        if ahead is not None:
+            self.log(ahead.key).warning(
+                "the reminder %r of %r, and perhaps others, was set by a clock that was far ahead of this node's: it is due at "
+                "%s. It runs within %g s all the same. Check the clocks of all nodes",
+                ahead.name.removesuffix(OWED),
+                self._term(ahead.key),
+                ahead.at,
+                ahead.longest_s,
+            )
+
+    def _interrupted(self, reminder: Reminder, now: float) -> Reminder:
+        later, log = reminder.interrupted(now), self.log(reminder.key)
+        text = "the reminder %r of %r was interrupted by the end of its object or its node (%d in a row)"
+        facts = reminder.name.removesuffix(OWED), self._term(reminder.key), later.interruptions
+        if later.given_up:
+            log.error(f"{text}, so it is given up. Mend its method, and set it again", *facts)
+        elif later.interruptions >= ATTEMPTS:
+            log.error(f"{text}, so this time is given up. It is tried once at %s", *facts, later.at)
+        else:
+            log.warning(f"{text}, and is repeated in %.0f s", *facts, later.until - now)
+        return later
+
+    def _term(self, key: bytes) -> object:
+        return decode_name(key or self._owned.name)
+
+    def _replace(self, reminder: Reminder, following: Callable[[float], Reminder | None]) -> Pending[None]:
+        return self._change(
+            reminder.key,
+            lambda: {reminder.name: following(self._clock.wall())} if self.is_current(reminder) else {},
+        )
 
     def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> Pending[None]:
         """Store `changes()`, which is called after all earlier changes were made."""
@@ -282,10 +489,10 @@ class Reminders:
         if reminder is not None:
             own[name] = reminder
             self._count += 1
-            if reminder.name == name:
-                self._schedule(reminder)
-            else:  # it is owed now, and already on its way
+            if reminder.name != name:  # it is owed now, and already on its way
                 reminder.name, reminder.every_s = name, None
+            elif not (reminder.begun or reminder.given_up):
+                self._schedule(reminder)
         elif not own:
             del self._by_key[key]
         if len(self._heap) > 2 * self._count + UNDER_WAY:
@@ -335,24 +542,3 @@ class Reminders:
                 due.append(Due(self, reminder))
         self._backlog.add(self._deliver, due)
         self._arm()
-
-
-async def remind(server: Any, delivery: Due) -> None:
-    async def call(reminder: Reminder) -> bool:
-        try:
-            method = server._quorate_methods[reminder.method]
-            args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
-        except (KeyError, DecodeError) as error:  # another version of the class may have set it
-            current_log(LOGGER).error(
-                "%r cannot handle its reminder %r here, will retry: %r", server.name, reminder.name, error
-            )
-            return False
-        try:
-            if isawaitable(result := call_method(method, server, args, {})):
-                await result
-        except BaseException as error:
-            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
-                raise
-        return True
-
-    await delivery.handle(call)
