@@ -1,19 +1,28 @@
 """`@only_one("mail/poller")`: a function that runs on one node of the cluster, without a class."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction, signature
 from typing import Any
 
+from quorate.core import Backoff, current_log, sleep
+from quorate.core.runtime.program import Origin
+from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 
 from .blocking import Own
-from .functions import loop_class
+from .functions import Function, class_of
 from .jobs import require_plain
 from .singleton import Singleton
+
+FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
+RETIRED = "_quorate_has_retired"
 
 
 def only_one(
     name: object,
+    *,
+    restart: bool | None = None,
 ) -> Callable[[Callable[[Singleton[Any]], Awaitable[None]] | Callable[[Own], None]], type[Singleton[Any]]]:
     """Run a function on exactly one of the nodes that export it. It is started with the first of them.
 
@@ -27,11 +36,17 @@ def only_one(
 
     A plain `def` function may block. It runs in a child process, which is killed before the lease ends, and its `own` is an `Own`.
 
+    If the function raises, it is started again. If it returns, its node stays the owner, and logs a warning; it runs again only
+    when its singleton starts again. With `restart=True` it is called again, after 0.1 to 30 s. `restart=False` says that it is meant to
+    return, so there is no warning.
+
     The decorated function is a `Singleton` class of that name, with the function as its `run`. Raises `TypeError`, and `EncodeError` for
     what cannot be a name.
     """
     if name is None or callable(name):
         raise TypeError(f'only_one() takes a name, as in @only_one("mail/poller"), not {name!r:.100}')
+    if restart is not None and not isinstance(restart, bool):
+        raise TypeError(f"restart must be True or False, not {restart!r:.100}")
     encode_name(name)
 
     def make(function: Callable[[Any], object]) -> type[Singleton[Any]]:
@@ -41,6 +56,44 @@ def only_one(
                 signature(function, follow_wrapped=False).bind(None)
             except TypeError:
                 raise TypeError(f"{function.__qualname__} must take one argument, `own`") from None
-        return loop_class(function, name)
+
+        async def run(self: Function) -> None:
+            await _run(self, restart)
+
+        return class_of(function, name, Origin.here(), run=run, _quorate_retired=_retired)
 
     return make
+
+
+async def _run(server: Function, restart: bool | None) -> None:
+    clock, backoff = server._quorate_cell.kernel.clock, Backoff(FIRST_DELAY_S, MAX_DELAY_S)
+    task, log = asyncio.current_task(), current_log(LOGGER)
+    while True:
+        began = clock.monotonic()
+        await (
+            server._quorate_in_child().run(None)
+            if server._quorate_blocks
+            else server._quorate_function(server)
+        )
+        if (task is not None and task.cancelling()) or RETIRED in vars(server):
+            return  # it was told to stop
+        if not restart:
+            break
+        if clock.monotonic() - began >= MAX_DELAY_S:
+            backoff.reset()
+        log.warning(
+            "the loop %r has returned, and starts again in %g s", server.name, delay_s := backoff.next_s()
+        )
+        await sleep(clock, delay_s)
+    if restart is None:
+        log.warning(
+            "the loop %r has returned. This node stays its owner, so it runs nowhere now. Pass restart=True to only_one to "
+            "start it again, or restart=False if it is meant to end",
+            server.name,
+        )
+    else:
+        log.info("the loop %r has returned", server.name)
+
+
+def _retired(server: Function) -> None:
+    vars(server)[RETIRED] = True
