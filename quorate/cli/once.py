@@ -24,6 +24,9 @@ def once(
     tz: Annotated[
         str | None, typer.Option(help="The time zone of --cron. Default: UTC.", metavar="ZONE")
     ] = None,
+    timeout_s: Annotated[
+        float | None, typer.Option(help="With --cron: end a run that takes longer than so many seconds.")
+    ] = None,
     grace_s: Annotated[
         float, typer.Option(help="Seconds between SIGTERM and SIGKILL for the command.", min=0)
     ] = 10.0,
@@ -41,8 +44,10 @@ def once(
         raise ConfigError("the name is empty; nothing was run")
     if cron is None and tz is not None:
         raise ConfigError("--tz is the time zone of --cron, which is missing")
+    if cron is None and timeout_s is not None:
+        raise ConfigError("--timeout-s limits the runs of --cron, which is missing")
     if cron is not None and skip:
         raise ConfigError("--skip cannot be used with --cron, where only one copy runs the command anyway")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     runner = Once(name, command, store, preset, grace_s)
-    raise typer.Exit(runner.now(skip=skip) if cron is None else runner.at(cron, tz or "UTC"))
+    raise typer.Exit(runner.now(skip=skip) if cron is None else runner.at(cron, tz or "UTC", timeout_s))

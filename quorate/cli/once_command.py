@@ -5,7 +5,6 @@ A single run holds a registered name, which the cluster never moves. A schedule 
 
 import asyncio
 import errno
-import logging
 import os
 import shutil
 import signal
@@ -24,10 +23,8 @@ from quorate.core.values.passwords import without_password, without_quoted_passw
 from quorate.loop import run_command
 from quorate.node import Node
 from quorate.registry import Name, NameTaken, Singleton, SingletonConflict, cron
-from quorate.registry.objects.children import environment_of
+from quorate.registry.objects.children import ChildFailed, environment_of
 from quorate.registry.objects.schedule import Interrupted
-
-log = logging.getLogger("quorate.once")
 
 LEASE_LOST = 75  # EX_TEMPFAIL
 CANNOT_RUN, NOT_FOUND, BY_SIGNAL = 126, 127, 128  # as in a shell
@@ -55,12 +52,12 @@ class Once:
     def now(self, *, skip: bool) -> int:
         return self._refusal() or run_command(self._now(skip))
 
-    def at(self, expression: str, zone: str) -> int:
+    def at(self, expression: str, zone: str, timeout_s: float | None = None) -> int:
         async def job(at: datetime, own: Singleton[Any]) -> None:
             await self._job(at, own)
 
         try:
-            cron(expression, tz=zone, name=self._name)(job)
+            cron(expression, tz=zone, name=self._name, timeout_s=timeout_s)(job)
         except ValueError as error:
             raise ConfigError(str(error)) from None
         return self._refusal() or run_command(self._at(declared(job)))
@@ -97,7 +94,7 @@ class Once:
         except SingletonConflict:
             raise SingletonConflict(
                 f"{self._name!r} is the name of a `quorate once --cron` or of another singleton, so nothing was run. To run "
-                "the command by hand, use another name; `quorate pause` and `quorate resume` keep the two from overlapping"
+                "that command now, use `quorate jobs run`; for another command, use another name"
             ) from None
         except NameTaken as taken:
             _say(
@@ -132,13 +129,11 @@ class Once:
             ending = await children.add(self._start(children.lasts_s, own.fence, at)).ended()
             if not ending.cut_short:
                 if ending.code:
-                    log.error("%s %s, and runs again at its next time", self._command[0], ending)
+                    raise ChildFailed(f"{self._command[0]} {ending}")
                 return
             if not self._signal:
                 raise Interrupted(f"{self._command[0]} {ending}")
-        await (
-            asyncio.Event().wait()
-        )  # until the node closes: the run is not recorded, so the next owner repeats it
+        await asyncio.Event().wait()  # until the node closes: then the next owner repeats the run
 
     def _start(self, lasts_s: Callable[[], float], fence: int, at: datetime | None) -> GuardedChild:
         environment = environment_of(self._name, fence) | (

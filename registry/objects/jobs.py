@@ -24,7 +24,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def every(
-    period_s: float, *, missed: Missed = "skip", repeat: bool = True, name: str | None = None
+    period_s: float,
+    *,
+    missed: Missed = "skip",
+    repeat: bool = True,
+    name: str | None = None,
+    timeout_s: float | None = None,
 ) -> Callable[[F], F]:
     """Run a function, or an `async def` method of a singleton, every `period_s` seconds.
 
@@ -34,7 +39,7 @@ def every(
         raise TypeError(f"every() takes a number of seconds, as in @every(30), not {period_s!r:.100}")
     if not 0 < period_s < float("inf"):
         raise ValueError(f"a period must be over 0 seconds, not {period_s:g}")
-    return _scheduled(Period(missed, repeat, "UTC", period_s), name)
+    return _scheduled(Period(missed, repeat, "UTC", period_s, timeout_s=timeout_s), name)
 
 
 def cron(
@@ -44,6 +49,7 @@ def cron(
     missed: Missed = "once",
     repeat: bool = True,
     name: str | None = None,
+    timeout_s: float | None = None,
 ) -> Callable[[F], F]:
     """Run a function, or an `async def` method of a singleton, at the times of a cron expression, as of Debian's cron.
 
@@ -55,24 +61,31 @@ def cron(
     A function runs on one of the nodes that export it, as the singleton `name` (by default "module.function"). If it has a parameter
     `own`, that is as for `only_one`. A plain `def` function runs in a child process. A method runs while its singleton does.
 
-    `missed`: if no node could run it for a while, it then runs once, for each time ("all"), or not at all ("skip").
+    `missed`: if times have passed without a run, it then runs for the latest ("once"), for each ("all"), or not at all ("skip").
 
-    `repeat`: if its node dies in the middle, the next owner runs it again (at least once). With `repeat=False` it does not (at most
-    once). With `missed="skip"` it never does, and may run twice if the clocks of two nodes differ.
+    `repeat`: if its singleton or its node ends in the middle, the run is repeated with the same `at`, and given up after five
+    attempts. With `repeat=False` or `missed="skip"` it is not repeated.
 
-    An exception is logged, and the job runs again at its next time. If the clock of a node is set
-    forward, a job may be up to a minute late.
+    `timeout_s`: a run that takes longer is cancelled, and its child process is ended. Without it, a run that outlasts its period is logged.
+
+    An exception is logged, and the job runs again at its next time. If the clock of a node is set forward, a job may be up to a
+    minute late. `node.jobs` lists and steers jobs.
     Raises `ValueError` for an invalid expression or time zone.
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
     check_expression(expression, str(tz))
-    return _scheduled(Cron(missed, repeat, str(tz), expression), name)
+    return _scheduled(Cron(missed, repeat, str(tz), expression, timeout_s=timeout_s), name)
 
 
 def _scheduled(schedule: Schedule, singleton: str | None) -> Callable[[F], F]:
     if schedule.missed not in ("skip", "once", "all"):
         raise ValueError(f'missed must be "skip", "once" or "all", not {schedule.missed!r}')
+    limit_s = schedule.timeout_s
+    if limit_s is not None and (isinstance(limit_s, bool) or not isinstance(limit_s, int | float)):
+        raise TypeError(f"timeout_s must be a number of seconds, or None, not {limit_s!r:.100}")
+    if limit_s is not None and not limit_s > 0:
+        raise ValueError(f"timeout_s must be over 0 seconds, not {limit_s:g}")
     if singleton is not None and not (isinstance(singleton, str) and singleton):
         raise TypeError(f"the name of a job must be a str that is not empty, not {singleton!r:.100}")
 

@@ -1,33 +1,26 @@
-"""Runs jobs at their times. `jobs.py` declares them.
-
-Each singleton runs its jobs in tasks beside its handlers, and never the same job twice at a time. The store remembers which of them
-have run, so the next owner goes on from there.
-"""
+"""The times of jobs, and how their functions are called. `jobs.py` declares them, and `job_runner.py` runs them."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
+from functools import lru_cache
 from inspect import (
     BoundArguments,
     iscoroutinefunction,
     signature,
 )
-from math import floor
-from typing import Any, Literal, Protocol
+from itertools import pairwise
+from math import floor, inf
+from typing import Any, Literal
 
-from quorate.core import Clock, current_log, sleep
-from quorate.registry.logs import LOGGER
+from quorate.core import Pid
 
-from .crontab import time_after, zone_of
+from .crontab import time_after
 
 Missed = Literal["skip", "once", "all"]
 
-WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
-CLOCKS_S = 3600.0  # by which the clocks of two nodes may differ
-# By this much, this node's clock may be set back before a job that keeps no record goes by the new time.
-SET_BACK_S = 60.0
+SAMPLES = 12  # of the times of a cron expression, from which its period is taken
 
 
 class Interrupted(RuntimeError):
@@ -44,24 +37,49 @@ class Schedule:
     missed: Missed
     repeat: bool
     zone: str
+    timeout_s: float | None = field(default=None, kw_only=True)
 
     def after(self, time: float) -> float:
-        """The first time for the job after this one."""
+        """The first time for the job after this one; infinite if there is none."""
         raise NotImplementedError
 
-    def next(self, last: float, now: float) -> float:
-        """The time of the next run, if it has run for all times up to `last`. It may be in the past."""
-        following = self.after(last)
-        return self.after(now) if following <= now and self.missed == "skip" else following
+    def latest(self, first: float, now: float) -> float:
+        """The last time for the job up to `now`. `first` is one of them. It takes some 60 steps at most."""
+        while (following := self.after(first)) <= now:
+            middle = (following + now) / 2
+            later = self.after(middle)
+            first, now = (later, now) if later <= now else (following, middle)
+        return first
 
-    def done(self, at: float, now: float) -> float:
-        """Up to which time the job has run, once it was started at `now` for the time `at`."""
-        return at if self.missed == "all" else max(at, now)
+    def period_at(self, time: float) -> float:
+        """The seconds between the next two times of the job, from this one on."""
+        first = self.after(time - 0.001)
+        return inf if first == inf else self.after(first) - first
+
+    @property
+    def steady_s(self) -> float:
+        """The time between two runs, if that is the same for many in a row; otherwise infinite."""
+        return inf
+
+    @property
+    def repeats(self) -> bool:
+        """Whether a run that was interrupted is made again."""
+        return self.repeat and self.missed != "skip"
 
     @property
     def times(self) -> str:
-        """The times in words."""
+        """The times, as the store knows them."""
         raise NotImplementedError
+
+    @property
+    def words(self) -> str:
+        """The times for people."""
+        return self.times
+
+    @property
+    def declared(self) -> str:
+        """The times and the policy. If this changes, the job begins anew."""
+        return f"{self.times}, {self.missed}{', repeated' * self.repeats}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +98,20 @@ class Period(Schedule):
     def times(self) -> str:
         return f"{self.period_s:g} s"
 
+    @property
+    def words(self) -> str:
+        for unit, unit_s in (("d", 86_400), ("h", 3600), ("min", 60)):
+            if self.period_s % unit_s == 0:
+                return f"every {self.period_s / unit_s:g} {unit}"
+        return f"every {self.times}"
+
+    @property
+    def steady_s(self) -> float:
+        return self.period_s
+
+    def period_at(self, time: float) -> float:
+        return self.period_s
+
 
 @dataclass(frozen=True, slots=True)
 class Cron(Schedule):
@@ -93,6 +125,19 @@ class Cron(Schedule):
     @property
     def times(self) -> str:
         return f"{self.expression} {self.zone}"
+
+    @property
+    def steady_s(self) -> float:
+        return _steady_s(self)
+
+
+@lru_cache(maxsize=1000)
+def _steady_s(schedule: Cron) -> float:
+    times = [schedule.after(1e9)]
+    while len(times) < SAMPLES and times[-1] < inf:
+        times.append(schedule.after(times[-1]))
+    periods = {later - earlier for earlier, later in pairwise(times)}
+    return periods.pop() if len(periods) == 1 else inf
 
 
 def job_arguments(function: Callable[..., object], at: object, own: object) -> BoundArguments:
@@ -128,67 +173,17 @@ def schedules_of(kind: type) -> dict[str, Schedule]:
 
 
 def job_id(name: str, schedule: Schedule) -> str:
-    """What the store calls a job. With other times, it is another job."""
+    """What earlier releases call a job in the store."""
     return f"{name}: {schedule.times}"
-
-
-class Memory(Protocol):
-    """Remembers up to which time each job has run, whatever happens to the node."""
-
-    def job_done(self, job: str) -> float | None: ...
-
-    async def set_job_done(self, job: str, until: float) -> None:
-        """Raises `ClaimLost`."""
-        ...
-
-
-class Timetable:
-    """The times of one job, as this node's clock shows them. Pure.
-
-    `recorded` is the time up to which the job has run, on any node. It never decreases.
-    """
-
-    def __init__(self, schedule: Schedule, recorded: float, now: float) -> None:
-        self.recorded = recorded
-        self._schedule = schedule
-        self._limit_s = SET_BACK_S if schedule.missed == "skip" else CLOCKS_S
-        # Below `recorded` while this clock is so far behind that the job goes by it alone.
-        self._last = recorded
-        self._at = schedule.next(recorded, now)
-
-    def next(self, now: float) -> float:
-        """The time of the next run, which may be in the past."""
-        last = self._last
-        if now >= self.recorded:
-            last = self.recorded
-        elif last > now + self._limit_s and (self._schedule.repeat or self._schedule.missed == "skip"):
-            last = now
-        if last != self._last:
-            self._last, self._at = last, self._schedule.next(last, now)
-        return self._at
-
-    @property
-    def waits(self) -> bool:
-        """Whether the next run is after all recorded ones, even by this clock."""
-        return self._last >= self.recorded
-
-    def ran(self, at: float, now: float) -> None:
-        """The job was started at `now` for the time `at`."""
-        self._last = self._schedule.done(at, now)
-        self.recorded = max(self.recorded, self._last)
-        self._at = self._schedule.next(self._last, now)
-
-    def behind_s(self, now: float) -> float:
-        """By how much the recorded time is ahead of this clock, if that is much; otherwise 0."""
-        return self.recorded - now if self.recorded > now + SET_BACK_S else 0.0
 
 
 class Work:
     """What a singleton does by itself: its jobs that run now. While it is held, no job begins."""
 
-    __slots__ = ("_open", "running")
+    __slots__ = ("_open", "runners", "running")
 
     def __init__(self) -> None:
+        self.runners: set[Pid] = set()  # the processes of the jobs
         self.running: set[asyncio.Task[None]] = set()
         self._open = asyncio.Event()
         self._open.set()
@@ -224,65 +219,3 @@ async def apart(begin: Callable[[], Awaitable[object]]) -> None:
     if task.cancelled():
         raise RuntimeError("it was cancelled, or something that it has awaited")
     task.result()
-
-
-async def run_job(
-    name: str,
-    method: Callable[..., Awaitable[object]],
-    save: Callable[[], Awaitable[None]],
-    schedule: Schedule,
-    memory: Memory,
-    work: Work,
-    clock: Clock,
-    label: str | None = None,
-) -> None:
-    """Run a job at its times, for ever. A run counts as done when `save` has made its changes durable. `label` is for the log."""
-    job, takes_time = job_id(name, schedule), bool(signature(method).parameters)
-    name = label or name
-    kept = schedule.missed != "skip"
-    recorded, now = memory.job_done(job) if kept else None, clock.wall()
-    times = Timetable(schedule, now if recorded is None else recorded, now)
-
-    async def run(at: float) -> None:
-        times.ran(at, clock.wall())
-        if kept and not schedule.repeat:
-            await memory.set_job_done(job, times.recorded)
-        time = (datetime.fromtimestamp(at, zone_of(schedule.zone)),) if takes_time else ()
-        try:
-            await apart(partial(method, *time))
-        except Interrupted:
-            raise
-        except Exception as error:  # noqa: BLE001 -- whatever the user's job raises
-            current_log(LOGGER, name).error(
-                "the job %s has failed, and runs again at its next time", name, exc_info=error
-            )
-        if kept and schedule.repeat:
-            await save()
-            await memory.set_job_done(job, times.recorded)
-
-    if kept and recorded is None:
-        await memory.set_job_done(job, now)
-    while True:
-        at = await _next_time(name, times, clock)
-        if work.held:
-            await work.released()
-        else:
-            await work.do(run(at))
-
-
-async def _next_time(name: str, times: Timetable, clock: Clock) -> float:
-    """Wait for the next time of a job, and return it."""
-    told = False
-    while (at := times.next(now := clock.wall())) > now:
-        if not told and (behind_s := times.behind_s(now)):
-            told = True
-            current_log(LOGGER, name).warning(
-                "the job %s has run for times that are %.0f s ahead of this node's clock. %s. Check the clocks of all nodes",
-                name,
-                behind_s,
-                "It waits until then, so that it does not run twice"
-                if times.waits
-                else "It goes by this clock until then",
-            )
-        await sleep(clock, min(at - now, WAIT_S))
-    return at

@@ -1,6 +1,7 @@
 """The base class of singletons: servers that the cluster keeps running on one node at a time."""
 
 import dataclasses
+import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -15,22 +16,27 @@ from quorate.core import (
     Exports,
     Factory,
     GenServer,
+    Process,
     ProcessControl,
     Ref,
+    Tasks,
     current_log,
     method_name,
 )
 from quorate.core.scheduling import cleanup
+from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
+from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
 from .children import Children
+from .job_runner import Job, JobRunner, Records
 from .reminders import Reminder, Reminders, first_time, remind
-from .schedule import Schedule, Work, apart, run_job, schedules_of
+from .schedule import Schedule, Work, apart, schedules_of
 from .versions import marked, upgraded
 
 State = TypeVar("State")
@@ -93,9 +99,7 @@ class HostServices(Protocol):
 
     async def retire(self, fence: int) -> None: ...
 
-    def job_done(self, job: str) -> float | None: ...
-
-    async def set_job_done(self, job: str, until: float) -> None: ...
+    def job_records(self) -> Records: ...
 
     def ref(self) -> Ref[Any]: ...
 
@@ -111,6 +115,16 @@ class _OwnNode:
         if server is None:  # a dataclass would take this descriptor for the default of its field `node`
             raise AttributeError("only a singleton that runs has a node; its class has none")
         return server._quorate_cell.kernel.owner
+
+
+class _SeenFromJob(Process):
+    """A singleton as a process, for one of its jobs. The job's tasks are linked to the job, so their failures do not end the singleton."""
+
+    __slots__ = ()
+
+    @property
+    def tasks(self) -> Tasks:
+        return Tasks(self._cell.kernel)
 
 
 class Singleton(GenServer, Generic[State]):
@@ -392,6 +406,11 @@ class Singleton(GenServer, Generic[State]):
         """Begin to delete what an entity has in the state store."""
         return None
 
+    def _quorate_process(self) -> Process:
+        work = self._quorate_work
+        in_job = work is not None and current_process() in work.runners
+        return (_SeenFromJob if in_job else Process)(self._quorate_cell)
+
     def _quorate_identity(self) -> tuple[object, int] | None:
         return (self.name, self.fence) if self.fence else None
 
@@ -526,17 +545,32 @@ async def _take_over(server: Singleton[Any], state: object, control: ProcessCont
     del server._quorate_takes_over
     if control.dependents is not None:
         control.dependents.used = bool(control.dependents)  # what has ended already was part of `take_over`
-    tasks, keeper = server.process.tasks, server._quorate_keeper
+    tasks = Process(server._quorate_cell).tasks
     if type(server)._quorate_runs:
         await tasks.run(_run, server)
     if type(server)._quorate_jobs:
-        work, clock = Work(), server._quorate_cell.kernel.clock
-        server._quorate_work = work
-        label = None if server._quorate_only_one is None else str(server.name)
-        for name, schedule in type(server)._quorate_jobs.items():
-            assert keeper is not None
-            job = getattr(server, name)
-            await tasks.run(run_job, name, job, server._quorate_save, schedule, keeper, work, clock, label)
+        server._quorate_work = work = Work()
+        for name in type(server)._quorate_jobs:
+            await tasks.run(_run_job, server, name, work)
+
+
+async def _run_job(server: Singleton[Any], name: str, work: Work) -> None:
+    kernel, host, pid = server._quorate_cell.kernel, server._quorate_host(), current_process()
+    cell = None if pid is None else kernel.find(pid)
+    assert cell is not None
+    cell.trapping = True  # a task that fails is an error of the run that awaits it
+    work.runners.add(cell.pid)
+    names = [str(server.name)] if name == FUNCTION else [str(server.name), name]
+    job = Job(
+        name,
+        names[-1],
+        shlex.join(names),
+        bool(host.key),
+        getattr(server, name),
+        server._quorate_save,
+        lambda: host.children().ended(),
+    )
+    await JobRunner(job, server._quorate_jobs[name], host.job_records(), work, kernel.clock, cell.pid).run()
 
 
 async def _run(server: Singleton[Any]) -> None:

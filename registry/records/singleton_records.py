@@ -5,7 +5,7 @@ is encoded separately. Decoders ignore unknown fields at the end, so that a late
 nodes of this version are running.
 """
 
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass, replace
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
@@ -292,18 +292,6 @@ def decode_failure(codec: Codec, item: KeyValue) -> StartFailure:
                     return StartFailure(node, error, tries, retry_s, revision, failing_s, hosts)
             return StartFailure(node, error, tries, retry_s, item.mod_revision)
     raise _bad(item)
-
-
-def encode_jobs(codec: Codec, done: Mapping[str, float]) -> bytes:
-    return codec.encode([part for pair in done.items() for part in pair])
-
-
-def decode_jobs(codec: Codec, item: KeyValue) -> dict[str, float]:
-    """Raises `DecodeError`."""
-    parts = codec.decode(item.value)
-    if not isinstance(parts, list):
-        raise _bad(item)
-    return {str(job): float(until) for job, until in zip(parts[::2], parts[1::2], strict=False)}
 
 
 def _bad(item: KeyValue) -> DecodeError:

@@ -34,6 +34,7 @@ from .lease import RETRY_S
 from .lifecycle import Stage
 from .message import Message
 from .shard import SAVED, Keys, Shard
+from .solo import tidy_jobs
 
 FIRST_DELAY_S = 0.1  # before a singleton is started again; it doubles each time ...
 CRASHED_DELAY_S, FAILED_DELAY_S = 5.0, 30.0  # ... up to these, after a crash and after a failure to start
@@ -177,6 +178,7 @@ class Residents(Keys):
 
     def began(self, activation: Activation) -> None:
         key = activation.key
+        tidy_jobs(activation)
         if not self.shard.kind._quorate_runs:  # `run` may fail again
             self._started_well(key)
         if key in self._failing or self._has_record(key):

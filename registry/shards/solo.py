@@ -6,7 +6,7 @@ from typing import Any
 from quorate.consensus import Delete
 from quorate.core import Caller, Request, sleep
 from quorate.registry.objects.singleton import Parked
-from quorate.registry.records.keys import WANTS
+from quorate.registry.records.keys import JOBS, WANTS
 from quorate.registry.routing.messages import RECONCILE
 
 from .activation import Activation, Handed
@@ -17,11 +17,21 @@ from .shard import SAVED, Holder, Keys, Shard
 LOOK_S = 0.01  # how often to look whether this node has seen its own write
 
 
+def tidy_jobs(activation: Activation) -> None:
+    """A singleton has started, perhaps after a deploy that has taken some of its jobs away, or all."""
+    shard = activation.shard
+    if shard.site.store.peek(JOBS + (activation.key or shard.lease.name)).value is not None:
+        shard.site.task(activation.job_records().tidy())
+
+
 class OneKey(Keys):
     async def begin(self) -> None:
         _, taking = self.shard.activate(b"", self.shard.lease.fence)
         if taking is not None:
             await asyncio.wait([taking])
+
+    def began(self, activation: Activation) -> None:
+        tidy_jobs(activation)
 
     def gone(self, activation: Activation) -> None:
         failed = activation.stage is Stage.FAILED
