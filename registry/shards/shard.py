@@ -586,7 +586,9 @@ class Shard:
     def reminders(self) -> Reminders:
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
-            self._reminders = Reminders(self.stored(), self.site.clock, self.site.starts, self._remind)
+            self._reminders = Reminders(
+                self.stored(), self.site.clock, self.site.starts, self._remind, self.log
+            )
             if self.site.stores.has_reminders(self.lease.name):
                 self._reminders.load()
         return self._reminders

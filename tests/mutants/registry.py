@@ -265,15 +265,22 @@ MUTANTS = (
     Mutant(
         "a reminder deleted although its method has raised",
         "objects/reminders.py",
-        "        except Exception:\n            await reminders.handled(reminder, reminder.postponed)",
-        "        except Exception:\n            await reminders.handled(reminder, reminder.following)",
+        "reminder.following if on_purpose else failed",
+        "reminder.following",
         first="states/test_reminders.py::test_a_reminder_that_raises_is_repeated_after_growing_delays",
+    ),
+    Mutant(
+        "a reminder delivered without a record of its start",
+        "objects/reminders.py",
+        "        await reminders.begin(reminder)\n",
+        "",
+        first="states/test_reminder_failures.py::test_a_reminder_that_ends_its_node_is_repeated_with_growing_delays_and_given_up",
     ),
     Mutant(
         "a cancelled reminder delivered",
         "objects/reminders.py",
-        "        if not self.current:\n            return\n",
-        "",
+        "        return self.reminders.is_current(self.reminder)\n",
+        "        return True\n",
         first="states/test_reminders.py::test_a_periodic_reminder_runs_until_it_is_cancelled_even_if_it_is_due_already",
     ),
     Mutant(
