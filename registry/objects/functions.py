@@ -46,15 +46,6 @@ class Function(Singleton[Any]):
         return self._quorate_worker
 
 
-def loop_class(function: Callable[..., Any], name: object) -> type[Function]:
-    """The class that has a function as its `run`."""
-
-    async def run(self: Function) -> None:
-        await (self._quorate_in_child().run(None) if self._quorate_blocks else function(self))
-
-    return class_of(function, name, Origin.here(), run=run)
-
-
 def job_class(
     function: Callable[..., Any], schedule: Schedule, name: str | None, origin: Origin
 ) -> type[Function]:
