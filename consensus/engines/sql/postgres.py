@@ -5,6 +5,7 @@ One connection signs and sends hints. The other does the rest, and listens for h
 """
 
 import asyncio
+import logging
 import secrets
 import struct
 import zlib
@@ -18,8 +19,10 @@ from quorate.consensus.store import SessionInfo
 
 from .port import FORMAT, DatabaseProblem, Identity, Row, SnapshotId, View
 from .postgres_connector import Connector
-from .postgres_schema import creation, find, quoted
+from .postgres_schema import creation, find, find_log, quoted
 from .postgres_url import read_url
+
+log = logging.getLogger("quorate.consensus")
 
 T = TypeVar("T")
 
@@ -138,7 +141,9 @@ class PostgresLog:
     async def _find(self, line: "_Line", proposed: Identity | None = None) -> str:
         """Returns the schema that has the tables. With `proposed`, it makes them if needed."""
         path = (self._schema,) if self._schema else self._connector.url.schemas
-        schema, exists = await line.run(lambda connection: find(connection, path, "quorate_head"))
+        schema, exists = await line.run(lambda connection: find_log(connection, path))
+        if not path and line.pooled:
+            await self._warn_if_set_otherwise(line, schema)
         if not exists:
             if proposed is None:
                 raise DatabaseProblem(
@@ -149,6 +154,16 @@ class PostgresLog:
             await line.run(lambda connection: connection.execute(script), writes=True)
         self._schema = schema
         return schema
+
+    async def _warn_if_set_otherwise(self, line: "_Line", schema: str) -> None:
+        """Applications that only a pooler's `connect_query` keeps apart would share one store."""
+        other, _ = await line.run(lambda connection: find(connection, (), "quorate_head"))
+        if other != schema:
+            log.warning(
+                "the store in %s uses the schema %s, although a SET on the pooler's connection leads to %s. To choose, add "
+                "schema=%s or schema=%s to the URL on all nodes. Each schema is a cluster of its own",
+                *(self.where, schema, other, schema, other),
+            )
 
     async def _call(self, line: "_Line", procedure: str, *arguments: object) -> int | None:
         schema = self._schema or await self._find(line)

@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from itertools import cycle
 from typing import Any
 
 import asyncpg
@@ -13,7 +14,7 @@ import asyncpg
 from quorate.core.runtime.fork_guard import FORK_GUARD
 
 from .port import DatabaseProblem
-from .postgres_url import Host, PostgresUrl
+from .postgres_url import WHY_HIDDEN, Host, PostgresUrl
 
 RESOLVE_S = 2.0  # for a name, when a node looks for its own address
 
@@ -65,7 +66,7 @@ class Connector:
 
     async def connect(self) -> Any:
         """Returns a connection of asyncpg, or raises its error. With several hosts, that is the one most likely to pass."""
-        hosts, first = self.url.hosts, self._first
+        hosts, first = _with_ports(self.url.hosts), self._first
         errors: list[Exception] = []
         for index in (*range(first, len(hosts)), *range(first)):
             self._first = (index + 1) % len(hosts)  # a silent host can use up the caller's time
@@ -99,6 +100,8 @@ class Connector:
         meaning, lasting = refusal or ("did not complete a statement" if sent else "cannot be reached", False)
         # Further lines are details, which can quote a row.
         cause = str(error).partition("\n")[0] or type(error).__name__
+        if self.url.hidden and not sent:
+            cause = f"{type(error).__name__}; {WHY_HIDDEN}"
         fatal = getattr(error, "severity_en", None) in ("FATAL", "PANIC")
         return DatabaseProblem(
             f"the database {self.url.where} {meaning} ({cause})",
@@ -132,6 +135,17 @@ class Connector:
         connection.terminate()
         self.pooled = True
         return await self._connect_to(host)
+
+
+def _with_ports(hosts: tuple[Host, ...]) -> list[Host]:
+    """As in asyncpg, a host in the URL settles its port, so that of a service does not apply."""
+    defaults = (os.environ.get("PGPORT") or "5432").split(",")
+    if len(defaults) not in (1, len(hosts)) and any(host.name and not host.port for host in hosts):
+        raise ValueError("PGPORT must be one number, or one for each host")
+    return [
+        Host(host.name, host.port or default) if host.name else host
+        for host, default in zip(hosts, cycle(defaults))
+    ]
 
 
 def _refusal(error: Exception) -> tuple[str, bool] | None:

@@ -15,13 +15,14 @@ from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
 
-# Another client of a pooler may have left its role or its path on the connection. NULL stands for the value at the login.
+_PATH = "coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[])"
+# NULL stands for the value at the login.
+_PATH_AT_LOGIN = f"""
+CASE WHEN set_config('role', NULL, true) || set_config('search_path', NULL, true) IS NOT NULL THEN {_PATH} END
+"""
 _FIND = """
 SELECT wanted, c.oid IS NOT NULL
-FROM unnest(
-    CASE WHEN set_config('role', NULL, true) || set_config('search_path', NULL, true) IS NOT NULL
-    THEN coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[]) END
-) WITH ORDINALITY AS path (entry, place)
+FROM unnest({path}) WITH ORDINALITY AS path (entry, place)
 CROSS JOIN LATERAL coalesce(nullif(entry, '$user'), current_user::text) AS wanted
 LEFT JOIN pg_namespace s ON nspname = wanted::name
 LEFT JOIN pg_class c ON relnamespace = s.oid AND relname = $2
@@ -182,11 +183,22 @@ def quoted(name: str) -> str:
 
 
 async def find(connection: Any, path: Sequence[str], relation: str) -> tuple[str, bool]:
-    """Returns the schema for a table or an index, and whether that is there. An empty path means the role's own.
+    """Returns the schema for a table or an index, and whether that is there. An empty path means the connection's.
 
     It is the first schema of the path that has the relation, or else the first that exists, or else the first.
     """
-    found = await connection.fetch(_FIND, path, relation)
+    return _chosen(await connection.fetch(_FIND.format(path=_PATH), path, relation))
+
+
+async def find_log(connection: Any, path: Sequence[str]) -> tuple[str, bool]:
+    """`find` for the log, with the role and the search path of the login.
+
+    Another client of a pooler may have left its own on the connection. Nodes that followed them would found a second cluster.
+    """
+    return _chosen(await connection.fetch(_FIND.format(path=_PATH_AT_LOGIN), path, "quorate_head"))
+
+
+def _chosen(found: Sequence[Any]) -> tuple[str, bool]:
     return (found[0][0], found[0][1]) if found else ("public", False)
 
 
@@ -195,7 +207,6 @@ def entrance(schema: str) -> str:
     name = f"convert_from({_literal(schema.encode())}, 'UTF8')"
     return f"""
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-SET LOCAL role TO DEFAULT;
 SELECT pg_advisory_xact_lock(hashtext('quorate ' || {name})), {DURABLY};
 DO $$ BEGIN
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN
@@ -211,7 +222,7 @@ SET LOCAL search_path = {quoted(schema)};
 def creation(schema: str, identity: Identity) -> str:
     """A script that makes the store unless it exists. It is one message and one transaction."""
     routines = "".join(_ROUTINES)
-    return f"""{entrance(schema)}
+    return f"""SET LOCAL role TO DEFAULT; {entrance(schema)}
 DO $$ BEGIN
     PERFORM FROM pg_tables WHERE schemaname = current_schema() AND tablename = 'quorate_head';
     IF FOUND THEN RETURN; END IF;

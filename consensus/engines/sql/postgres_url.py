@@ -7,6 +7,7 @@ import logging
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from quorate.core import ConfigError
@@ -18,13 +19,16 @@ NEXT_HOST_S = 5.0  # the default instead, if there are several hosts
 NAME_BYTES = 63  # PostgreSQL truncates longer names
 
 _SCHEME = re.compile(r"(?:jdbc:)?(?:postgres|postgresql|postgis|pgsql)(?:\+\w+)?://", re.IGNORECASE)
-_PARTS = re.compile(r"(?:([^/?]*)@)?([^/?#]*)(/[^?#]*)?(?:\?([^#]*))?(#.*)?", re.DOTALL)
+_AFTER_LOGIN = r"([^/?#]*)(/[^?#]*)?(?:\?([^#]*))?(#.*)?"
+_PARTS = re.compile(rf"(?:([^/?#@]*)@)?{_AFTER_LOGIN}", re.DOTALL)
+_PARTS_WITH_RAW_PASSWORD = re.compile(rf"(?:([^/?]*)@)?{_AFTER_LOGIN}", re.DOTALL)
 _HOST = re.compile(r"(?:\[([^\]]+)\]|(/.*|[\w.-]*))(?::([0-9]*))?")
 _SCHEMA = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^\s,"]+))\s*(?:,|$)')
 _PATH_OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)search[_-]path=((?:\\.|\S)*)", re.IGNORECASE)
-_MALFORMED = (
-    "the PostgreSQL URL is malformed. Write postgresql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE, and percent-encode "
-    "the password: / is %2F, ? is %3F and @ is %40"
+_ENCODE = "percent-encode the password: / is %2F, ? is %3F and @ is %40"
+_MALFORMED = f"the PostgreSQL URL is malformed. Write postgresql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE, and {_ENCODE}"
+WHY_HIDDEN = (
+    f"details are hidden, because an @ after the host may end a password. Write that @ as %40, or {_ENCODE}"
 )
 
 _SYNONYMS = {
@@ -83,8 +87,9 @@ class Host:
 class PostgresUrl:
     """What a URL says."""
 
-    hosts: tuple[Host, ...]
-    schemas: tuple[str, ...]  # the search path; if it is empty, the role's own applies
+    hosts: tuple[Host, ...] = field(repr=False)
+    hidden: bool  # the hosts and the database may be pieces of a password that is not encoded
+    schemas: tuple[str, ...]  # the search path; if it is empty, the server's applies
     pooled: bool
     system_roots: bool  # the server's certificate is checked against the authorities of this machine
     connect_timeout_s: float  # for each host
@@ -93,6 +98,8 @@ class PostgresUrl:
     @property
     def where(self) -> str:
         """The address for messages."""
+        if self.hidden:
+            return "postgresql://(hidden)"
         user = f"{self.parameters['user']}@" if "user" in self.parameters else ""
         hosts = ",".join(quote(str(host), safe="[]:") for host in self.hosts)
         kind = "schema" if len(self.schemas) == 1 else "search_path"
@@ -106,13 +113,29 @@ class PostgresUrl:
         return f"postgresql://{path}?{urlencode(self.parameters)}"
 
 
+class _Parts(NamedTuple):
+    """The pieces of a URL, still encoded."""
+
+    has_driver: bool
+    login: str
+    hosts: str
+    path: str
+    query: str
+    fragment: str
+
+    @property
+    def may_split_password(self) -> bool:
+        return ":" in self.login + self.hosts and "@" in self.hosts + self.path + self.fragment
+
+
 def is_postgres_url(text: str) -> bool:
     return _SCHEME.match(text) is not None
 
 
 def read_url(text: str) -> PostgresUrl:
     """Raises `ConfigError`. It does no I/O, and does not need asyncpg."""
-    given, ignored = _parameters(re.sub(r"[\t\r\n]", "", text.strip()))
+    parts = _split(re.sub(r"[\t\r\n]", "", text.strip()))
+    given, ignored = _parameters(parts)
     for name, choices in _CHOICES.items():
         if name in given:
             given[name] = given[name].lower().replace("_", "-")
@@ -129,14 +152,14 @@ def read_url(text: str) -> PostgresUrl:
     given = {name: value for name, value in given.items() if name not in _IGNORED.split()}
     for name in given:
         if not (name in _FOR_ASYNCPG.split() or "." in name or name.split("_")[0] in _SETTINGS.split()):
-            if "@" in given[name]:  # the name may be a piece of the password
+            if "@" in given[name] or parts.may_split_password:  # the name may be a piece of the password
                 raise ConfigError(_MALFORMED)
             raise ConfigError(
                 f"the parameter {name} of the PostgreSQL URL is not supported. Remove it, or if it is a setting of the "
                 f"server, write options=-c{name}=VALUE"
             )
     timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
-    url = PostgresUrl(hosts, schemas, pooled, system_roots, timeout_s, given)
+    url = PostgresUrl(hosts, parts.may_split_password, schemas, pooled, system_roots, timeout_s, given)
     for name in ignored:
         log.warning(
             "a parameter %s of the PostgreSQL URL is ignored, because another part overrides it. The URL leads to %s. "
@@ -146,26 +169,33 @@ def read_url(text: str) -> PostgresUrl:
     return url
 
 
-def _parameters(text: str) -> tuple[dict[str, str], list[str]]:
+def _split(text: str) -> _Parts:
+    """Splits as asyncpg does. If asyncpg could not use the URL, the password may also have a raw @ or #."""
+    scheme = _SCHEME.match(text)
+    if scheme is None or "\0" in unquote(text):
+        raise ConfigError(_MALFORMED)
+    has_driver, found = "+" in scheme[0], _PARTS.fullmatch(text, scheme.end())
+    if has_driver or found is None or not all(_HOST.fullmatch(unquote(one)) for one in found[2].split(",")):
+        found = _PARTS_WITH_RAW_PASSWORD.fullmatch(text, scheme.end())
+    if found is None:
+        raise ConfigError(_MALFORMED)
+    parts = _Parts(has_driver, *found.groups(""))
+    if not all(re.match(r"[\w.]+=", pair) for pair in parts.query.split("&") if pair):
+        raise ConfigError(_MALFORMED)
+    return parts
+
+
+def _parameters(parts: _Parts) -> tuple[dict[str, str], list[str]]:
     """Returns all parts by libpq's names, and the names of the parameters that are overridden.
 
     Where libpq and asyncpg differ, asyncpg's rule holds, because existing states were stored by it. So what stands before the
     query wins, a host there also settles the port, and a fragment means nothing.
     """
-    scheme = _SCHEME.match(text)
-    parts = _PARTS.fullmatch(text, scheme.end()) if scheme else None
-    if scheme is None or parts is None or "\0" in unquote(text):
-        raise ConfigError(_MALFORMED)
-    login, hosts, path, query, fragment = parts.groups("")
-    _, late_at, rest = (path + fragment).partition("@")
-    split_password = late_at and ":" in login + hosts and (not login or "/" in rest or ":" in rest)
-    if split_password or not all(re.match(r"[\w.]+=", pair) for pair in query.split("&") if pair):
-        raise ConfigError(_MALFORMED)
-    pairs = [(_SYNONYMS.get(name.lower(), name.lower()), value) for name, value in parse_qsl(query)]
-    if "+" in scheme[0]:  # SQLAlchemy repeats the parameter to list hosts
+    pairs = [(_SYNONYMS.get(name.lower(), name.lower()), value) for name, value in parse_qsl(parts.query)]
+    if parts.has_driver:  # SQLAlchemy repeats the parameter to list hosts
         listed = ",".join(value for name, value in pairs if name == "host")
         pairs = [(name, listed if name == "host" else value) for name, value in pairs]
-    given = dict(pairs) | _before_query(login, hosts, path)
+    given = dict(pairs) | _before_query(parts.login, parts.hosts, parts.path)
     if "database" in given:
         given.setdefault("dbname", given.pop("database"))
     used = {name: given.get(name) for name in ("user", "password", "host", "port", "dbname")}

@@ -69,7 +69,11 @@ def test_the_schema_is_taken_out_of_the_login(query, schemas, options):
         ("ann@db/app?user=ann", "ann@db/app", None),
         ("db/app#main?user=other", "db/app", None),
         ("db#main", "db/", None),
-        ("ann:secret@db/app@home", "ann@db/app@home", None),
+        ("ann@db/app@home", "ann@db/app@home", None),
+        ("ann:secret@db/app%40home", "ann@db/app@home", None),
+        ("ann:a@b/secret@db", "(hidden)", None),
+        ("ann:se@cret@db/app", "ann@db/app", None),
+        ("ann:se#cret@db/app", "ann@db/app", None),
         ("db/app?target_session_attrs=prefer-standby&sslmode=verify_full", "db/app", None),
     ],
 )
