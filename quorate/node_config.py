@@ -96,14 +96,7 @@ class NodeConfig:
                 "a node with voters, cluster or data_dir needs a name, such as app@10.0.0.1:9101"
             )
         named, name = name is not None, UNNAMED if name is None else name
-        if not isinstance(data_dir, str | Path | None):
-            raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
-        if isinstance(exports, type):
-            raise ConfigError(f"exports must be a list of classes: use exports=[{exports.__name__}]")
-        if not 0 <= weight <= WEIGHT_LIMIT:
-            raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
-        if snapshot_after_bytes < 1:
-            raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {snapshot_after_bytes}")
+        _require_valid(data_dir, exports, weight, snapshot_after_bytes)
         has_directory = data_dir is not None or (named and runtime is not None and runtime.disk is not None)
         setup = store_setup(
             name,
@@ -117,19 +110,11 @@ class NodeConfig:
         )
         if not policy.listens:
             _require_no_links(setup, dials=bool(seeds) or discovery is not None)
-        if not named and (
-            setup.engine in REPLICATED or (setup.shared and setup.database is None and policy.listens)
-        ):
-            raise ConfigError(
-                f"a node of this store needs a name, such as app@10.0.0.1:9101. It needs none with a database: {_DATABASES}"
-            )
-        if store is None and named and not setup.shared and "://" in os.environ.get(STORE_VARIABLE, ""):
-            text = "%s is a cluster of its own: a node with a name ignores %s. To use that store, pass it as store="
-            log.warning(text, name, STORE_VARIABLE)
-        try:
-            times = times_of(Preset(preset))
-        except ValueError:
-            raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
+        if not named:
+            _require_no_name_needed(setup, listens=policy.listens)
+        elif store is None:
+            _warn_if_store_ignored(name, setup)
+        times = times_of(_preset(preset))
         if watchdog:
             require_watchable(setup, runtime, secured)
         timing = timing or times.timing
@@ -156,6 +141,18 @@ class NodeConfig:
         )
 
 
+def _require_valid(data_dir: object, exports: object, weight: float, snapshot_after_bytes: int) -> None:
+    """Check the arguments that depend on no other."""
+    if not isinstance(data_dir, str | Path | None):
+        raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
+    if isinstance(exports, type):
+        raise ConfigError(f"exports must be a list of classes: use exports=[{exports.__name__}]")
+    if not 0 <= weight <= WEIGHT_LIMIT:
+        raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
+    if snapshot_after_bytes < 1:
+        raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {snapshot_after_bytes}")
+
+
 def _store(store: object, *, named: bool) -> str | LogDatabase:
     what = "store"
     if store is None:
@@ -180,6 +177,28 @@ def _require_no_links(setup: StoreSetup, *, dials: bool) -> None:
         )
     if dials:
         raise ConfigError('a node with topology="none" has no links, so it cannot use seeds or discovery')
+
+
+def _require_no_name_needed(setup: StoreSetup, *, listens: bool) -> None:
+    if setup.engine in REPLICATED or (setup.shared and setup.database is None and listens):
+        raise ConfigError(
+            f"a node of this store needs a name, such as app@10.0.0.1:9101. It needs none with a database: {_DATABASES}"
+        )
+
+
+def _warn_if_store_ignored(name: str, setup: StoreSetup) -> None:
+    if not setup.shared and "://" in os.environ.get(STORE_VARIABLE, ""):
+        text = (
+            "%s is a cluster of its own: a node with a name ignores %s. To use that store, pass it as store="
+        )
+        log.warning(text, name, STORE_VARIABLE)
+
+
+def _preset(preset: Preset | str) -> Preset:
+    try:
+        return Preset(preset)
+    except ValueError:
+        raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
 
 
 def _keys(cookie: Cookie | None, file: str | Path | None, *, needed: bool) -> Keys | None:
