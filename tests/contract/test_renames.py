@@ -47,3 +47,63 @@ async def test_entities_need_formerly_once_and_singletons_are_refused_without_it
     assert await stage.ask("read") == stage.by_kind(singleton=refused, partitioned=refused, entity=words)
     await deploy(stage, formerly)
     assert await stage.ask("read") == stage.all_are(words)
+
+
+def hints(caplog):
+    """The warnings about the entities' class."""
+    return [line for line in caplog.messages if "formerly=" in line and "starts empty" in line]
+
+
+async def restart(stage, *nodes):
+    for node in nodes:
+        await stage.sim.stop(node)
+        stage.export(nodes=[node])
+        await stage.start(node)
+
+
+def entities(stage):
+    return [one for one in stage.subjects if one.kind == "entity"]
+
+
+@on_stage(DurableProbe)
+async def test_a_rename_without_formerly_is_warned_of_once_by_each_node(stage, caplog):
+    await stage.tell("save", "old")
+    rename(stage)
+    await deploy(stage)
+    assert not hints(caplog)
+    await stage.tell("save", "new", subjects=entities(stage))
+    await stage.sim.run_for(1)
+    assert len(hints(caplog)) == 3
+    for words in ("shop.new/entity/DurableProbe", "name='shop.entity/DurableProbe'"):
+        assert words in hints(caplog)[0]
+    await stage.sim.run_for(60)
+    await deploy(stage)
+    await stage.tell("save", "later", subjects=entities(stage))
+    await stage.sim.run_for(60)
+    assert len(hints(caplog)) == 3
+
+
+@on_stage(DurableProbe)
+async def test_a_rename_in_a_rolling_deploy_is_warned_of_when_the_old_class_stays_away(stage, caplog):
+    await stage.tell("save", "old")
+    rename(stage)
+    await restart(stage, SECOND)
+    await stage.call(*entities(stage), "save", "new", via=SECOND)
+    await stage.sim.stop(FIRST)  # the only node with the old class comes back
+    await stage.sim.run_for(10)
+    await stage.start(FIRST)
+    await stage.sim.run_for(60)
+    assert not hints(caplog)
+    await stage.sim.stop(FIRST)
+    await stage.sim.run_for(60)
+    assert len(hints(caplog)) == 1
+
+
+@on_stage(DurableProbe)
+async def test_a_rename_with_formerly_is_not_warned_of(stage, caplog):
+    await stage.tell("save", "old")
+    for formerly in (rename(stage), None):
+        await deploy(stage, formerly)
+        await stage.tell("save", "new", subjects=entities(stage))
+        await stage.sim.run_for(60)
+    assert not hints(caplog)
