@@ -57,7 +57,7 @@ class Scene:
     def __init__(self, cluster: RealCluster, reporter: Reporter, stack: AsyncExitStack) -> None:
         self.cluster = cluster
         self.demo = cast(Demo, cluster.workload)
-        self.demo.deaths_are_seen = cluster.store.engine == "sqlite"
+        self.demo.deaths_are_seen = cluster.store.proves_deaths
         self.nodes = cluster.spec.names
         self.fences: dict[str, int] = {}  # of every name, as its registration returned it
         self.step = StepReport("")

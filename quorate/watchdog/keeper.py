@@ -30,7 +30,7 @@ class _Addressed(Protocol):
 
 def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | None) -> None:
     """Raise `ConfigError` unless a node with these arguments can have a watchdog."""
-    if setup.database is not None and setup.database.engine == "sqlite":
+    if setup.database is not None and setup.database.proves_deaths:
         return
     if setup.database is None and (not setup.shared or setup.engine not in REPLICATED):
         raise ConfigError(
@@ -53,14 +53,14 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | Non
 def watchdog_of(
     name: str, store: StoreClient, cookie: Keys | None, tls: TLS | None, clock: Clock
 ) -> "WatchdogKeeper | None":
-    """Start the watchdog of a node. SQLite needs none, because a file lock proves the death."""
+    """Start the watchdog of a node, unless its database proves deaths by itself."""
     if not isinstance(store, SqlStore):
         assert cookie is not None
         files = () if tls is None else tls.files
         return WatchdogKeeper(
             name, store, testimony.main, partial(Testimony.of, name, store, cookie, files), clock
         )
-    if store.database.engine == "sqlite":
+    if store.database.proves_deaths:
         return None
     assert isinstance(store.database, _Addressed)
     return WatchdogKeeper(

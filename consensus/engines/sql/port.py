@@ -96,6 +96,16 @@ class LogDatabase(Protocol):
         ...
 
     @property
+    def proves_deaths(self) -> bool:
+        """Whether `View.dead` lists the sessions whose process has ended. A node then needs no watchdog."""
+        ...
+
+    @property
+    def detects_restores(self) -> bool:
+        """Whether a restored backup always ends the era. If not, each session raises the revision to the server's clock."""
+        ...
+
+    @property
     def notifies(self) -> bool:
         """Whether the callback of `attend` is known to work now. If not, the node reads more often after a change."""
         ...

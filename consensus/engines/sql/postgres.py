@@ -41,6 +41,8 @@ class PostgresLog:
     """A `LogDatabase`. The constructor raises `ConfigError` for an invalid URL, and does no I/O."""
 
     engine = "postgresql"
+    proves_deaths = False
+    detects_restores = True
 
     def __init__(self, url: str) -> None:
         self.url = url  # with the password

@@ -53,6 +53,8 @@ class SqliteLog:
     """A `LogDatabase`. The folder beside the file has a lock for each node."""
 
     engine = "sqlite"
+    proves_deaths = True  # by a file lock
+    detects_restores = False  # nothing shows that the file was overwritten with its backup
     notifies = False  # it only looks every 50 ms
 
     def __init__(self, path: str | Path) -> None:

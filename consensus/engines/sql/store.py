@@ -245,8 +245,8 @@ class SqlStore(StoreClient):
         while self._proposals and size_bytes < ROW_BYTES:
             sent.append(self._proposals.popleft())
             size_bytes += len(sent[-1].command)
-        # Nothing shows that a file was overwritten with its backup, so its sessions begin at the clock.
-        begins = self.database.engine == "sqlite" and not self.session.valid()
+        # After a restore that nobody notices, fences still rise if each session begins at the clock.
+        begins = not self.database.detects_restores and not self.session.valid()
         try:
             with self._doing("append"):
                 return await self._follower.append(
