@@ -1,7 +1,7 @@
 """The port of the coordination store: keys with revisions, transactions, sessions and watches.
 
-The store owns names, sessions and assignments. `registry/` depends only on this port. The engines (`raft`, `memory`)
-implement it and pass the same conformance suite.
+The store owns names, sessions and assignments. The engines (`raft`, `memory`, `sql`, `etcd`, `pysyncobj`) implement this port,
+and pass the same conformance suite.
 
 Every change of the store has a *revision*, an integer that only grows. A key carries the revision that created it, the
 revision that last changed it, and a version that counts its changes since creation. A key may belong to a *session*;
