@@ -14,18 +14,21 @@ The cookie and TLS are those of `quorate.connect`. `docs/integrations.md` says w
 
 import asyncio
 import os
-from contextlib import ExitStack
+from collections import deque
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from typing import Any
 
-from celery import beat
+from celery import beat, schedules
 
 from quorate.client import connect
-from quorate.core import ConfigError
+from quorate.core import ConfigError, safe_repr
+from quorate.registry.records.job_records import FAILED
 
-from .tenure import Tenure, compete
+from .tenure import Declaration, Tenure, compete, in_words, time_of
 
 POLL_S = 0.25  # how often a standby looks whether it has taken over
+COMMANDS_S = 1.0  # how often the owner looks for commands
 
 
 class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
@@ -36,8 +39,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._stack = ExitStack()
-        self._won: tuple[Tenure, dict[str, datetime]] | None = None  # only the node's thread uses it
+        self._won: Tenure | None = None  # only the node's thread uses it
         self._tenure: Tenure | None = None  # that to which the entries belong
+        self._followed: dict[str, Any] = {}  # the schedules that have been declared in that tenure
+        self._commanded: deque[str] = deque()  # the node's thread appends
         self._connected = self._ticking = False
         super().__init__(*args, **kwargs)
 
@@ -77,19 +82,27 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
                 self._connect()
             if (won := self._client.run(self._current())) is None:
                 return POLL_S
-            if won[0] is not self._tenure:
-                self._continue(*won)
+            self._follow(won)
             wait_s: float = super().tick(*args, **kwargs)
-            return wait_s
+            return min(wait_s, COMMANDS_S)
         finally:
             self._ticking = False
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Record the run, and send the task unless the claim has been lost."""
         assert self._tenure is not None
-        at = self.data[entry.name].last_run_at  # `tick` has set it
-        if self._client.run(self._tenure.record(entry.name, at)):
+        following = self.data[entry.name]  # `tick` has set its last run
+        if self._client.run(self._tenure.record(entry.name, following.last_run_at, _due(following))):
             super().apply_entry(entry, producer)
+
+    def apply_async(self, entry: Any, *args: Any, **kwargs: Any) -> Any:
+        """Send a task, and record a failure to do so."""
+        try:
+            return super().apply_async(entry, *args, **kwargs)
+        except Exception as error:
+            if (tenure := self._tenure) is not None:
+                self._client.run(_not_sent(tenure, entry.name, error))
+            raise
 
     def close(self) -> None:
         """Release the name and disconnect."""
@@ -105,14 +118,24 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
     def _setting(self, name: str) -> Any:
         return self.app.conf.get(name) or os.environ.get(name.upper())
 
-    def _continue(self, tenure: Tenure, last_runs: dict[str, datetime]) -> None:
-        """Continue each entry after its last run in any process."""
-        for entry in self.data.values():
-            if entry.name in last_runs:
-                entry.last_run_at = last_runs[entry.name].astimezone(self.app.timezone)
-            else:  # record when its period began, so that restarts do not postpone its first run
-                self._client.run(tenure.record(entry.name, entry.last_run_at))
-        self._tenure, self._heap = tenure, None
+    def _follow(self, tenure: Tenure) -> None:
+        """Bring the entries and their records into line, and carry out commands."""
+        if tenure is not self._tenure:
+            self._tenure, self._followed = tenure, dict.fromkeys(self._client.run(_declared(tenure)))
+        for name in [name for name in self._followed if name not in self.data]:
+            self._client.run(tenure.undeclare(name))
+            del self._followed[name]
+        changed = [
+            name for name, entry in self.data.items() if self._followed.get(name) is not entry.schedule
+        ]
+        while self._commanded:
+            changed.append(self._commanded.popleft())
+        for name in dict.fromkeys(changed):
+            if (entry := self.data.get(name)) is not None:
+                self._client.run(self._continue(tenure, entry))
+                self._followed[name], self._heap = entry.schedule, None
+                if self._client.run(tenure.begin_by_hand(name)):
+                    super().apply_entry(entry, self.producer)
 
     # -- in the thread of the node -------------------------------------------------------------------------
 
@@ -124,9 +147,44 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         await asyncio.wait([self._competing])
 
     async def _take_over(self, tenure: Tenure) -> None:
-        self._won = tenure, await tenure.last_runs()
+        self._won, tenure.commanded = tenure, self._commanded.append
 
-    async def _current(self) -> tuple[Tenure, dict[str, datetime]] | None:
+    async def _current(self) -> Tenure | None:
         if self._competing.done():
             self._competing.result()  # its error ends beat
-        return self._won if self._won is not None and self._won[0].claim.valid() else None
+        return self._won if self._won is not None and self._won.claim.valid() else None
+
+    async def _continue(self, tenure: Tenure, entry: Any) -> None:
+        """Continue an entry after its last run in any process, or begin its period. That is recorded, so restarts do not postpone it."""
+        record, times = tenure.stored(entry.name), _declaration(entry.schedule, self.app.timezone)
+        if record.done:
+            last = time_of(record.done).astimezone(self.app.timezone)
+            entry.last_run_at = last if times.continues(record) else max(last, entry.default_now())
+        await tenure.declare(entry.name, record, times, _due(entry), since=entry.last_run_at)
+
+
+async def _declared(tenure: Tenure) -> list[str]:
+    return tenure.declared()
+
+
+async def _not_sent(tenure: Tenure, name: str, error: Exception) -> None:
+    if (last := tenure.stored(name).last) is not None:
+        await tenure.ended(name, time_of(last.at), FAILED, safe_repr(error, 200))
+
+
+def _declaration(schedule: Any, zone: object) -> Declaration:
+    words = in_words(schedule).strip("<>")
+    if isinstance(schedule, schedules.crontab):
+        fields = ("minute", "hour", "day_of_month", "month_of_year", "day_of_week")
+        return Declaration(f"{[sorted(getattr(schedule, one)) for one in fields]} {zone}", f"{words} {zone}")
+    if isinstance(schedule, schedules.schedule):
+        return Declaration(f"{schedule.seconds:g} s {schedule.relative}", words)
+    return Declaration(words, words)
+
+
+def _due(entry: Any) -> datetime | None:
+    """The next time of an entry, if its schedule can tell."""
+    with suppress(Exception):  # a schedule needs only `is_due`, whose errors beat logs
+        due: datetime = entry.default_now() + entry.schedule.remaining_estimate(entry.last_run_at)
+        return due
+    return None

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from celery import Celery
+from celery.schedules import crontab
 
 import quorate
 from quorate.integrations.celery import Scheduler
@@ -33,14 +34,14 @@ def cluster(node: str, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
 class Beat(Scheduler):
     """Has one hourly task, and a clock that is ahead by `ahead`."""
 
-    def __init__(self, ahead: timedelta = timedelta()) -> None:
+    def __init__(self, ahead: timedelta = timedelta(), schedule: object = HOUR) -> None:
         self.sent: list[str] = []
         self.ahead = ahead
         app = Celery("tests", broker="memory://", set_as_current=False)
         now = app.now
         app.now = lambda: now() + self.ahead
         app.conf.result_expires = None
-        app.conf.beat_schedule = {"hourly": {"task": "report", "schedule": HOUR}}
+        app.conf.beat_schedule = {"hourly": {"task": "report", "schedule": schedule}} if schedule else {}
         super().__init__(app)
 
     def send_task(self, name: str, *args: Any, **kwargs: Any) -> None:
@@ -54,6 +55,51 @@ class Beat(Scheduler):
     def take_over(self) -> None:
         self.tick_until(lambda: self._tenure is not None and self._client.run(self._current()))
         self.tick()
+
+    def jobs(self, command: str = "list") -> list[quorate.JobStatus]:
+        return self._client.run(getattr(self._client.node.jobs, command)(self._name))
+
+
+@pytest.mark.long
+def test_an_entry_with_another_schedule_or_back_after_a_deploy_without_it_begins_anew(cluster: None) -> None:
+    deploys = [
+        (0, HOUR, 0),
+        (3, 2 * HOUR, 0),
+        (6, 2 * HOUR, 1),
+        (7, None, 0),
+        (12, 2 * HOUR, 0),
+        (15, crontab(minute=0, hour="*/2", month_of_year="*"), 0),
+    ]
+    for start, schedule, due in deploys:
+        with closing(Beat(start * HOUR, schedule)) as beat:
+            beat.take_over()
+            beat.tick()
+            assert (len(beat.sent), len(beat.jobs())) == (due, bool(schedule)), start
+
+
+@pytest.mark.long
+def test_a_record_from_the_future_warns_and_operators_steer_the_entry(
+    cluster: None, caplog: pytest.LogCaptureFixture
+) -> None:
+    with closing(Beat(9000 * HOUR)) as wrong:
+        wrong.take_over()
+    caplog.clear()
+    with closing(Beat()) as beat:
+        beat.take_over()
+        beat.tick_until(lambda: "quorate jobs reset" in caplog.text)
+        beat.jobs("reset")
+        beat.tick_until(lambda: beat.jobs()[0].next_at < beat.app.now() + 2 * HOUR)
+        beat.jobs("pause")
+        beat.jobs("run_now")
+        beat.tick_until(lambda: beat.sent)
+        beat.ahead = 2 * HOUR
+        beat.tick()
+        [status] = beat.jobs()
+        assert (len(beat.sent), status.state, status.last_result) == (1, "paused", "started")
+        beat.jobs("resume")
+        beat.tick_until(lambda: beat.jobs()[0].next_at > beat.app.now())
+        beat.ahead, beat.sent = 4 * HOUR, None  # type: ignore[assignment]  # so that sending fails
+        beat.tick_until(lambda: beat.jobs()[0].failed)
 
 
 @pytest.mark.long
