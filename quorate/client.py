@@ -13,13 +13,13 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
-from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, resolve_cookie
+from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, ReplyStream, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
 from quorate.core.values.exports import declared
@@ -35,6 +35,7 @@ log = logging.getLogger("quorate.node")
 
 P = ParamSpec("P")
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 S = TypeVar("S", bound=GenServer)
 One = TypeVar("One", bound=Singleton[Any])
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
@@ -90,6 +91,17 @@ class SyncRef(Generic[S_co]):
 
         self._client._with_node(cast)
 
+    def stream(
+        self, method: Callable[Concatenate[S_co, P], AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "SyncStream[R]":
+        """Read what an async generator method yields: `for token in ref.stream(Chat.ask, text)`. See `Ref.stream`."""
+        node, thread = self._client._running()
+
+        async def stream() -> ReplyStream[R]:
+            return (await self._on(node)).stream(method, *args, **kwargs)
+
+        return SyncStream(thread, thread.run(stream()))
+
     def within(self, timeout_s: float | None) -> "SyncRef[S_co]":
         """The same reference with another timeout for its calls, in seconds. None: no timeout."""
 
@@ -105,6 +117,42 @@ class SyncRef(Generic[S_co]):
             return (await self._on(node)).once(key)
 
         return SyncRef(self._client, find)
+
+
+class SyncStream(Generic[R_co]):
+    """A `ReplyStream` for code without an event loop: an iterator, and a context manager that closes it.
+
+    It is also closed when nothing refers to it any more, as after `break`.
+    """
+
+    def __init__(self, thread: "LoopThread", stream: ReplyStream[R_co]) -> None:
+        self._thread = thread
+        self._stream = stream
+
+    @property
+    def position(self) -> int:
+        """The number of items that were read."""
+        return self._stream.position
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> R_co:
+        try:
+            return self._thread.run(self._stream.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def close(self) -> None:
+        """Cancel the method, without waiting for it, and end the iteration."""
+        with suppress(RuntimeError):  # the connection is closed, and the stream with it
+            self._thread.submit(self._stream.aclose())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
 
 
 class LoopThread:

@@ -47,6 +47,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, ClassVar, Final, Generic, NoReturn, ParamSpec, TypeVar
 
 from quorate.core.servers.gen_server import GenServer
+from quorate.core.servers.invocation import STREAM
 
 from .statem_cell import Deciding, Internal, Postponed, StatemCell
 from .statem_machine import Cancel, Machine, Start, Timeout, Update, Which
@@ -78,6 +79,13 @@ class GenStatem(GenServer, Generic[S], behaviour=True):
                 f"{cls.__qualname__}: a GenStatem handles one event at a time, so its methods cannot be @reentrant"
             )
         cls._quorate_enters = cls.handle_enter is not GenStatem.handle_enter
+
+    @classmethod
+    def _quorate_set_methods(cls, methods: dict[str, Callable[..., Any]]) -> None:
+        """A state machine has no streams, because an event is over before its decisions take effect."""
+        super()._quorate_set_methods(
+            {name: one for name, one in methods.items() if not name.endswith(STREAM)}
+        )
 
     @property
     def state(self) -> S:

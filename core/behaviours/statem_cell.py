@@ -12,7 +12,7 @@ from inspect import isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, cast
 
-from quorate.core.errors import CalleeExited, NotCallable
+from quorate.core.errors import CalleeExited
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE, NOTHING
 from quorate.core.processes.status import ALIVE, EXITING
@@ -21,7 +21,7 @@ from quorate.core.scheduling.call_context import current_call_chain
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
 from quorate.core.scheduling.task_driver import Steps, awaiting
 from quorate.core.servers.control import SystemTask
-from quorate.core.servers.invocation import CallRejected, ServerCallbacks, is_signature_error
+from quorate.core.servers.invocation import ServerCallbacks, is_signature_error, no_such_method
 from quorate.core.servers.replies import LATER, for_the_caller
 from quorate.core.servers.server_cell import ServerCell
 from quorate.core.values.text import safe_repr
@@ -191,11 +191,7 @@ class StatemCell(ServerCell):
             if kind is Request:
                 method = statem._quorate_methods.get(item.method)
                 if method is None:
-                    raise CallRejected(
-                        NotCallable(
-                            f"{self.label} has no public method {item.method!r:.100}; nothing happened"
-                        )
-                    )
+                    raise no_such_method(self, statem, item)
                 result = method(statem, *item.args, **item.kwargs)
             elif kind is Internal:
                 result = item.function(*item.args, **item.kwargs)

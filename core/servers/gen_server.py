@@ -12,7 +12,8 @@
     total = await ref.call(Counter.incr, by=2)
 
 Other processes can call every public `def` or `async def` method of the class and of its bases up to
-`GenServer`. They cannot call callbacks such as `handle_info`, nor names with a leading underscore.
+`GenServer`. They cannot call callbacks such as `handle_info`, nor names with a leading underscore. They read
+an async generator method with `Ref.stream`.
 
 If a method raises an exception, the server exits with it as the reason, and the caller gets `RemoteError`.
 `raise Exit(reason)` stops the server on purpose. If the arguments do not match the method's signature, the
@@ -35,6 +36,8 @@ from quorate.core.values.exports import Code
 from quorate.core.values.pid import Down, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
+from .generators import Items, Producer, streaming
+from .invocation import STREAM
 from .late_calls import mark_methods, with_variants
 from .replies import From
 from .server_cell import ServerCell
@@ -78,8 +81,10 @@ class GenServer:
             )
         cls._quorate_terminates = cls.terminate is not GenServer.terminate
         if cls.drop_late_calls:
-            mark_methods(cls, public_methods(cls))
-        cls._quorate_set_methods(public_methods(cls))
+            mark_methods(cls, public_methods(cls) | public_methods(cls, inspect.isasyncgenfunction))
+        generators = public_methods(cls, inspect.isasyncgenfunction)
+        streams = {name + STREAM: streaming(name, method) for name, method in generators.items()}
+        cls._quorate_set_methods(public_methods(cls) | streams)
 
     @classmethod
     def _quorate_set_methods(cls, methods: dict[str, Callable[..., Any]]) -> None:
@@ -201,6 +206,10 @@ class GenServer:
         """The name and fence of a singleton, for log records and spans."""
         return None
 
+    def _quorate_items(self, items: Items, method: object, producer: Producer) -> Items:
+        """The items of a generator method, as they may be sent."""
+        return items
+
     def _quorate_own_ref(self) -> Any:
         """The ref that `Ref.of` returns, for behaviours whose servers are not addressed by pid."""
         return None
@@ -244,7 +253,12 @@ def _slots(kind: type) -> tuple[str, ...]:
 _OWN = frozenset({"asker", "caller", "continue_with", "idle_timeout_s", "pid", "process", "reply"})
 
 
-def public_methods(cls: type) -> dict[str, Callable[..., Any]]:
+def _returns(member: object) -> bool:
+    generates = inspect.isgeneratorfunction(member) or inspect.isasyncgenfunction(member)
+    return not generates
+
+
+def public_methods(cls: type, wanted: Callable[[Any], bool] = _returns) -> dict[str, Callable[..., Any]]:
     """The functions of a class that other processes can call, by name: no callbacks, and none of `GenServer`'s own."""
     hooks = frozenset[str]().union(
         dir(GenServer), *(getattr(base, "_quorate_hooks", ()) for base in cls.__mro__)
@@ -254,7 +268,6 @@ def public_methods(cls: type) -> dict[str, Callable[..., Any]]:
         if name.startswith("_") or name in hooks:
             continue
         member = inspect.getattr_static(cls, name)
-        generates = inspect.isgeneratorfunction(member) or inspect.isasyncgenfunction(member)
-        if inspect.isfunction(member) and not generates:
+        if inspect.isfunction(member) and wanted(member):
             found[name] = member
     return found

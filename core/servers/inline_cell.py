@@ -18,6 +18,7 @@ from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
 from quorate.core.scheduling.task_driver import Steps, went_on
 
+from .channel import Outlet
 from .optional_state import OptionalState
 from .replies import LATER
 from .server_cell import ServerCell
@@ -178,7 +179,8 @@ class InlineServerCell(ServerCell):
         driver.go_on(awaited)
         request = self._inline_request(name, args, kwargs)
         request.chain = chain
-        return request.caller
+        caller = request.caller
+        return caller.opener if type(caller) is Outlet else caller
 
     def _begin_later(
         self, handling: CallContext, steps: Steps, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
@@ -201,7 +203,8 @@ class InlineServerCell(ServerCell):
         else:  # the method has called `caller`
             request = self._inline_request(name, args, kwargs)
             self._succeeded(result)
-            result = request.caller
+            caller = request.caller
+            result = caller.opener if type(caller) is Outlet else caller
         self.become_idle()
         return result
 
@@ -221,7 +224,8 @@ class InlineServerCell(ServerCell):
         request.chain = current_call_chain()
         self._failed(error, frames=frames)
         self.become_idle()
-        return request.caller
+        caller = request.caller
+        return caller.opener if type(caller) is Outlet else caller
 
     def _inline_request(
         self, name: str = "", args: tuple[Any, ...] = (), kwargs: Mapping[str, Any] | None = None
@@ -234,8 +238,9 @@ class InlineServerCell(ServerCell):
             self._current = request = Request(name, args, kwargs or {}, pending)
         elif name:
             request.method, request.args, request.kwargs = name, args, kwargs or {}
-            if type(request.caller) is PendingCall:
-                request.caller.method = name
+            caller = request.caller.opener if type(request.caller) is Outlet else request.caller
+            if type(caller) is PendingCall:
+                caller.method = name
         return request
 
 

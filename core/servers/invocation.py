@@ -5,6 +5,7 @@ A method that has started never counts as called with the wrong arguments, becau
 caller that nothing happened.
 """
 
+import inspect
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from types import CoroutineType, coroutine
@@ -18,6 +19,8 @@ from quorate.core.scheduling.tracing import Handling
 from quorate.core.values.pid import Down, ExitSignal
 
 from .replies import CallerError
+
+STREAM = " (stream)"  # after the name of a generator method: the method that serves its streams
 
 
 class ServerCallbacks(Protocol):
@@ -50,6 +53,25 @@ class CallRejected(Exception):
 
     def __init__(self, answer: CallError) -> None:
         self.answer = answer
+
+
+def no_such_method(cell: Cell, server: ServerCallbacks, request: Request) -> CallRejected:
+    """The rejection of a call whose method the server does not have. A generator that was cast is logged."""
+    methods, name = server._quorate_methods, request.method.removesuffix(STREAM)
+    shown, member = f"{cell.label}.{name}", inspect.getattr_static(type(server), name, None)
+    if name + STREAM in methods:
+        text = f"{shown} is a generator, so read it with `async for item in ref.stream({shown})`"
+        if request.caller is None:
+            cell.kernel.limited_log.warning("a cast was dropped: %s", text)
+    elif name in methods:
+        text = f"{shown} is not an async generator, so use `await ref.call({shown})`"
+    elif inspect.isasyncgenfunction(member) and hasattr(server, "_quorate_machine"):
+        text = f"{cell.label} has no public method {name!r:.100}, because a GenStatem has no streams"
+    elif inspect.isgeneratorfunction(member) and not name.startswith("_"):
+        text = f"{cell.label} has no public method {name!r:.100}: make that generator `async def`, and use ref.stream()"
+    else:
+        text = f"{cell.label} has no public method {name!r:.100}"
+    return CallRejected(NotCallable(f"{text}; nothing happened"))
 
 
 def is_signature_error(error: BaseException, frames: int) -> bool:

@@ -16,7 +16,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def reentrant(method: F) -> F:
-    """Let calls of an `async def` method run concurrently with other calls of the server.
+    """Let calls of an `async def` method, or streams of an async generator, run concurrently with other calls of the server.
 
         @quorate.reentrant
         async def fetch(self, url: str) -> bytes: ...
@@ -25,7 +25,7 @@ def reentrant(method: F) -> F:
     message starts. After that, it interleaves with the others at each await. It has its own task and context
     variables. It is cancelled when the server exits. Raises `TypeError` for a method that is not `async def`.
     """
-    if not inspect.iscoroutinefunction(method):
+    if not (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)):
         raise TypeError(f"@reentrant is for `async def` methods, not {method!r}")
     method._quorate_reentrant = True  # type: ignore[attr-defined]
     return method

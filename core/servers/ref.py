@@ -4,7 +4,7 @@ A ref is an immutable, hashable value. Refs with equal pids are equal, and they 
 does not keep its process alive: the process may have exited already.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from quorate.core.processes.calls import PendingCall, Request
@@ -13,6 +13,7 @@ from quorate.core.values.pid import Pid
 
 from .gen_server import GenServer
 from .late_calls import call_until
+from .streams import ReplyStream
 
 if TYPE_CHECKING:
     from quorate.core.processes.kernel import Kernel
@@ -98,6 +99,20 @@ class Ref(Generic[S_co]):
             raise _not_a_method(method) from None
         tracer = self._kernel.tracer
         self._kernel.request(self.pid, Request(name, args, kwargs, None, (), tracer and tracer.cast()))
+
+    def stream(
+        self, method: Callable[Concatenate[S_co, P], AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ReplyStream[R]:
+        """Read what an async generator method yields: `async for token in ref.stream(Chat.ask, text)`.
+
+        The stream is one message of its server, so others wait for its end, unless the method is `@reentrant`. The method runs
+        at most 1,024 items or 1 MiB ahead of the reader.
+
+        The timeout (see `within`) limits each wait: that of the reader for the next item, and that of the method for a reader who
+        takes none. If the owner of an `@idempotent` method dies or moves, the stream goes on at the next one (see
+        `stream_position`). `ReplyStream` describes errors and closing.
+        """
+        return ReplyStream(self, method, method_name(method), args, kwargs)
 
     def within(self, timeout_s: float | None) -> "Ref[S_co]":
         """The same ref with another timeout for its calls, in seconds. None: no timeout."""

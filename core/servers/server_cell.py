@@ -14,7 +14,7 @@ from inspect import isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from quorate.core.errors import CalleeExited, NotCallable
+from quorate.core.errors import CalleeExited
 from quorate.core.processes.calls import Request, no_process
 from quorate.core.processes.cell import NOTHING, Cell, Gate
 from quorate.core.processes.crash_report import crash, report_late
@@ -27,8 +27,9 @@ from quorate.core.scheduling.task_driver import Steps, awaiting
 from quorate.core.values.pid import Down, Exit, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
+from .channel import Outlet
 from .control import ProcessControl, SystemTask
-from .invocation import CallRejected, ServerCallbacks, invoke_traced
+from .invocation import ServerCallbacks, invoke_traced, no_such_method
 from .optional_state import Continue, IdleTimeout, OptionalState
 from .outcomes import Circumstances, outcome_of
 from .reentrancy import ReentrantCall
@@ -254,6 +255,10 @@ class ServerCell(Cell):
             if current is None:
                 raise RuntimeError(f"{self.describe()} is not handling a call: use caller() inside a method")
             request = current
+        if type(request.caller) is Outlet:
+            raise RuntimeError(
+                f"{self.describe()} is in a generator, which replies with `yield`, not with caller()"
+            )
         if request.caller is not None:
             self.need_optional().pending_replies[request] = None
         return From(self, request)
@@ -338,9 +343,7 @@ class ServerCell(Cell):
         if kind is Request:
             method = server._quorate_methods.get(item.method)
             if method is None:
-                raise CallRejected(
-                    NotCallable(f"{self.label} has no public method {item.method!r:.100}; nothing happened")
-                )
+                raise no_such_method(self, server, item)
             return method(server, *item.args, **item.kwargs)
         if kind is SystemTask:
             return item.function(server)

@@ -5,11 +5,11 @@ The store has everything that a caller was told. So nothing has to be handed ove
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial, wraps
-from inspect import isawaitable
+from inspect import isasyncgenfunction, isawaitable
 from types import CoroutineType
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from quorate.core import (
     CalleeExited,
@@ -19,6 +19,7 @@ from quorate.core import (
     call_method,
     current_log,
 )
+from quorate.core.servers.generators import Items, Producer
 from quorate.core.servers.replies import expected_in
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
@@ -30,6 +31,20 @@ from .reminders import Unsaved
 from .singleton import LastSave, Singleton
 from .stored_state import CURRENT_MESSAGE, Message, StoredState, without_views
 from .versions import Versioned, require_readable, unmarked
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def yields_unsaved(method: F) -> F:
+    """Let a generator method of a `Durable` send its items without waiting for a save.
+
+    Its changes are saved about a second after a `yield`, and before the stream ends. So after a crash, the caller may have items
+    that the state lacks. Raises `TypeError` for anything but an async generator.
+    """
+    if not isasyncgenfunction(method):
+        raise TypeError(f"@yields_unsaved is for async generator methods, not {method!r:.100}")
+    method.__dict__["_quorate_yields_unsaved"] = True
+    return method
 
 
 class Durable(Singleton[Any]):
@@ -44,6 +59,8 @@ class Durable(Singleton[Any]):
     * Export the dataclasses in it, or list them: `state_types = [Job]`.
     * A caller never learns of a change that is not durable. While the store is away, the reply waits.
     * The changes of one message are saved together. If it crashes, they are not saved.
+    * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
+      `yield`, the object starts again from the store.
     * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
       assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
     * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
@@ -123,6 +140,23 @@ class Durable(Singleton[Any]):
         else:
             self.state._write()
         await self.state._written()
+
+    async def _quorate_items(self, items: Items, method: object, producer: Producer) -> Items:
+        state, message, cell = self.state, CURRENT_MESSAGE.get(), self._quorate_cell
+        saves = not hasattr(method, "_quorate_yields_unsaved")
+        concurrent = hasattr(method, "_quorate_reentrant")
+        assert message is not None
+        if not concurrent:
+            producer.is_midway = lambda: message in state._changing
+        async with aclosing(items):
+            async for item in items:
+                state._changing.discard(message)
+                copy = without_views(item)
+                if saves and concurrent and state._changing and cell.current_request() is not None:
+                    await state._saved_by_next_write()  # the changes of that message belong together
+                elif saves:
+                    await state._saved()
+                yield copy
 
     async def _quorate_upgrade(self, stored: StoredState) -> None:
         version = stored._version()

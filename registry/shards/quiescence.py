@@ -8,6 +8,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from quorate.core import CalleeExited, ProcessControl, sleep, timeout
+from quorate.core.servers.generators import resumable_streams
 
 from .activation import Activation
 from .lease import Lease
@@ -65,7 +66,10 @@ class Quiescence:
             doors.admit(jobs=False)
         while self._wanted() and await self._jobs_done(began):
             self._hold()
+            self._end_streams()
             if await self._answered(held_s if self.reentrant_calls() else WAIT_S):
+                return True
+            if self._wanted() and self._end_streams() and await self._answered(WAIT_S):
                 return True
             if self._is_late(began):
                 break
@@ -106,6 +110,18 @@ class Quiescence:
 
     def reentrant_calls(self) -> bool:
         return self._owes_replies() or any(control.reentrant_calls for control in self._controls())
+
+    def _end_streams(self) -> bool:
+        """If all that is in progress are streams that go on at the next owner, end them. Returns whether there were any."""
+        streams = []
+        for control in self._controls():
+            if not control.cell.at_rest():
+                if (own := resumable_streams(control.cell)) is None:
+                    return False
+                streams += own
+        for stream in streams:
+            stream.leave()
+        return bool(streams)
 
     def _owes_replies(self) -> bool:
         return self._patience.deferred and any(control.cell.owed_answers() for control in self._controls())

@@ -1,0 +1,171 @@
+"""The caller's side of a streamed reply: it opens a channel with a call, and opens another one if an idempotent stream breaks."""
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+from quorate.core.errors import CalleeExited, CallError, NodeDown, NotCallable, QuorateError
+
+from .channel import Inlet
+from .generators import MOVED
+from .invocation import STREAM
+from .late_calls import Variant
+
+if TYPE_CHECKING:
+    from .ref import Ref
+
+T_co = TypeVar("T_co", covariant=True)
+
+REPEATS = 5  # of an idempotent stream, without an item in between
+
+
+class ReplyStream(Generic[T_co]):
+    """The items that an async generator method yields, as `Ref.stream` returns them. One task at a time may read it.
+
+    The method is called when the first item is asked for. Items arrive in order, each once. The iteration ends only if the
+    method has returned, or the stream was closed. Otherwise it raises what `Ref.call` raises, and does so again if it is read on.
+
+    Closing the stream cancels the method. It is closed by `aclose`, at the end of `async with`, when a wait for an item is
+    cancelled, when its process exits, and when nothing refers to it any more, as after `break`.
+
+    `position` is the number of items that were read.
+    """
+
+    __slots__ = (
+        "_args",
+        "_end",
+        "_inlet",
+        "_kwargs",
+        "_method",
+        "_name",
+        "_reading",
+        "_ref",
+        "_resumes",
+        "position",
+    )
+
+    def __init__(
+        self, ref: "Ref[Any]", method: object, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> None:
+        self.position = 0
+        self._inlet: Inlet | None = None
+        self._ref, self._method, self._name, self._args, self._kwargs = ref, method, name, args, kwargs
+        self._resumes = hasattr(method, "_quorate_idempotent")
+        self._end: Exception | type[StopAsyncIteration] | None = None
+        self._reading = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T_co:
+        if self._reading:
+            raise RuntimeError(f"another task is waiting for the next item of {self!r}")
+        if self._end is not None:
+            raise self._end
+        inlet = self._inlet
+        try:
+            if inlet is None or not inlet.items:
+                self._reading = True
+                inlet = await self._fill()
+            if inlet is not None and self._end is None:
+                item: T_co = inlet.take()
+                self.position += 1
+                return item
+        except Exception as error:
+            if self._close(error):
+                raise
+        except BaseException:
+            self._close(
+                CallError(f"a wait for an item of {self!r} was cancelled, which has cancelled the method")
+            )
+            raise
+        finally:
+            self._reading = False
+        self._close(StopAsyncIteration)
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        """Cancel the method, without waiting for it, and end the iteration."""
+        self._close(StopAsyncIteration)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._close(StopAsyncIteration)
+
+    def __del__(self) -> None:
+        if (inlet := self._inlet) is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                inlet.kernel.loop.call_soon_threadsafe(inlet.close, context=Context())
+
+    def __repr__(self) -> str:
+        return f"the stream of {self._name} from {self._ref!r}"
+
+    def _close(self, end: Exception | type[StopAsyncIteration]) -> bool:
+        """Returns False if it had ended before."""
+        inlet, self._inlet = self._inlet, None
+        if inlet is not None:
+            inlet.close()
+        if self._end is not None:
+            return False
+        self._end = end
+        return True
+
+    async def _fill(self) -> Inlet | None:
+        """Wait for items, within one timeout. Returns None at the end."""
+        ref = self._ref
+        clock, left_s = ref._kernel.clock, ref._timeout_s
+        until = clock.monotonic() + (left_s or math.inf)
+        broken: QuorateError | None = None
+        repeats = 0
+        while True:
+            try:
+                inlet = self._inlet or await self._open(ref)
+                return inlet if inlet.items or await inlet.fill(left_s) else None
+            except QuorateError as error:
+                if broken is not None and _nothing_happened(error):
+                    raise broken from error  # the earlier attempt may have had an effect
+                stalled = self._inlet is not None and self._inlet.stalled
+                repeats += getattr(error, "reason", None) != MOVED
+                left_s = left_s and until - clock.monotonic()
+                goes_on = self._resumes and self._end is None and (stalled or _is_break(error))
+                if (
+                    not goes_on
+                    or repeats > REPEATS
+                    or (left_s is not None and left_s <= 0)
+                    or ref._kernel._stopping
+                ):
+                    raise
+                broken = error
+            assert self._inlet is not None
+            self._inlet.close()
+            self._inlet, ref = None, ref.within(left_s)
+
+    async def _open(self, ref: "Ref[Any]") -> Inlet:
+        self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._ref._timeout_s)
+        opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
+        call: Callable[..., Any] = ref.call
+        try:
+            inlet.opened(
+                await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
+            )
+        except NotCallable as error:
+            if f"has no public method {opener.__name__!r}" not in str(error):
+                raise
+            raise NotCallable(
+                f"{self._ref!r} runs on a node whose release of Quorate has no streams, so {self._name} was not called. Upgrade "
+                "that node, or use ref.call() with a method that returns a list"
+            ) from None
+        return inlet
+
+
+def _nothing_happened(error: QuorateError) -> bool:
+    """Whether an error says that the call was not handled. One that a method has raised for its caller does not."""
+    return error.outcome == "no" and isinstance(error, CallError)
+
+
+def _is_break(error: QuorateError) -> bool:
+    return isinstance(error, NodeDown | CalleeExited) and error.outcome == "unknown"

@@ -1,0 +1,218 @@
+"""Streams of singletons and entities: what is saved before an item, and what a move, a crash or a lost lease does."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+
+from .stage import CALL_S, CLIENT, FIRST, SECOND, on_stage
+
+STEP_S = 0.1
+
+
+class Counter(quorate.Durable):
+    def __init__(self, world):
+        self.world = world
+
+    def take_over(self, state):
+        self.world.starts[self.name] += 1
+
+    def read(self):
+        return dict(self.state.items())
+
+    async def count(self, n):
+        for number in range(n):
+            self.state["last"] = number
+            yield number
+            await asyncio.sleep(STEP_S)
+            self.world.acts[self.name].append((self.pid.node, self.world.sim.now))
+
+    @quorate.yields_unsaved
+    async def count_quickly(self, n):
+        async for number in self.count(n):
+            yield number
+
+    @quorate.idempotent
+    async def resume(self, n):
+        for number in range(quorate.stream_position(), n):
+            self.state["last"] = number
+            await asyncio.sleep(STEP_S)
+            yield number, self.fence
+
+    @quorate.idempotent
+    @quorate.reentrant
+    async def follow(self):
+        if not quorate.stream_position():
+            yield self.pid.node
+        while "last" not in self.state:  # noqa: ASYNC110
+            await asyncio.sleep(STEP_S)
+        yield self.pid.node
+
+    async def transfer(self, midway):
+        try:
+            yield "begun"
+            if midway:
+                self.state["debit"] = 1
+            await asyncio.sleep(CALL_S)
+        finally:
+            self.state["closed"] = True
+
+    async def halves(self):
+        self.state["last"] = 0
+        await asyncio.sleep(CALL_S)
+
+
+def read(stage, one, method, *args, got, via=CLIENT, most=None):
+    """Collects the items in `got[one.key]`. The result is the class of the error, if there is one."""
+
+    async def reading():
+        ref = (await stage.ref(one, via)).within(CALL_S)
+        try:
+            async for item in ref.stream(getattr(one.cls, method), *args):
+                got.setdefault(one.key, []).append(item)
+                if len(got[one.key]) == most:
+                    await asyncio.sleep(1)
+                    break
+        except quorate.CallError as error:
+            return type(error)
+
+    return stage.sim.start(via, reading())
+
+
+async def begin(stage, method, *args, items=3):
+    got = {}
+    readers = [read(stage, one, method, *args, got=got) for one in stage.subjects]
+    await stage.until(lambda: all(len(got.get(one.key, ())) >= items for one in stage.subjects))
+    return got, asyncio.gather(*readers)
+
+
+@on_stage(Counter)
+async def test_a_stream_is_alike_from_each_node(stage):
+    for via in (CLIENT, FIRST):
+        for method in ("count", "count_quickly") * 2:
+            got = {}
+            assert not any(await stage.each(lambda one: read(stage, one, method, 4, got=got, via=via)))  # noqa: B023
+            assert got == stage.all_are([0, 1, 2, 3])
+    assert await stage.ask("count", 1) == stage.all_are(quorate.NotCallable)
+
+
+@pytest.mark.parametrize("method", ["count", "count_quickly"])
+@on_stage(Counter)
+async def test_each_item_is_saved_unless_the_method_opts_out(stage, method):
+    await stage.tell("read")
+    with stage.slow_writes(0.2):
+        got, readers = await begin(stage, method, 1000)
+        stage.sim.kill(FIRST)
+    assert set(await readers) == {quorate.NodeDown}
+    saved = await stage.ask("read")
+    lost = {key: items[-1] > saved[key].get("last", -1) for key, items in got.items()}
+    assert lost == stage.all_are(method == "count_quickly")
+
+
+@pytest.mark.parametrize("event", ["kill", "move"])
+@on_stage(Counter)
+async def test_an_idempotent_stream_goes_on_at_the_next_owner(stage, event):
+    got, readers = await begin(stage, "resume", 100)
+    if event == "kill":
+        stage.sim.kill(FIRST)
+    else:
+        await stage.pin(SECOND)
+    assert not any(await readers)
+    assert stage.seen(lambda key: [number for number, _ in got[key]]) == stage.all_are(list(range(100)))
+    assert stage.seen(lambda key: len({fence for _, fence in got[key]})) == stage.all_are(2)
+
+
+@on_stage(Counter)
+async def test_a_quiet_idempotent_stream_does_not_delay_a_move(stage):
+    got, readers = await begin(stage, "follow", items=1)
+    await stage.pin(SECOND)
+    await stage.until(lambda: all(stage.owner(one) == SECOND for one in stage.subjects), limit_s=3)
+    await stage.each(lambda one: read(stage, one, "count", 1, got={}))
+    assert not any(await readers)
+    assert got == stage.all_are([stage.sim.full(FIRST), stage.sim.full(SECOND)])
+
+
+@on_stage(Counter)
+async def test_a_move_waits_for_another_stream_as_for_a_call(stage):
+    got, readers = await begin(stage, "count", 50)
+    await stage.pin(SECOND)
+    assert not any(await readers)
+    assert got == stage.all_are(list(range(50)))
+    await stage.until_on(SECOND)
+
+
+@on_stage(Counter)
+async def test_a_node_that_stops_breaks_a_long_stream(stage):
+    _, readers = await begin(stage, "count", 10**6)
+    await stage.sim.stop(FIRST)
+    assert set(await readers) <= {quorate.CalleeExited, quorate.NodeDown}
+
+
+@on_stage(Counter)
+async def test_no_line_of_a_generator_runs_after_the_lease(stage):
+    _, readers = await begin(stage, "count_quickly", 10**6)
+    stage.sim.pause(FIRST)
+    await stage.until_on(SECOND)
+    before = stage.seen(lambda key: list(stage.world.acts[key]))
+    stage.sim.resume(FIRST)
+    assert set(await readers) <= {quorate.CalleeExited, quorate.NodeDown}
+    await stage.sim.run_for(5)
+    assert stage.seen(stage.world.acts.get) == before
+
+
+@pytest.mark.parametrize("midway", [False, True])
+@on_stage(Counter)
+async def test_a_closed_stream_never_saves_half_of_its_changes(stage, midway):
+    await stage.each(lambda one: read(stage, one, "transfer", midway, got={}, most=1))
+    await stage.sim.run_for(2)
+    assert await stage.ask("read") == stage.all_are({} if midway else {"closed": True})
+    assert stage.seen(stage.world.starts.get) == stage.all_are(2 if midway else 1)
+
+
+@on_stage(Counter)
+async def test_a_reentrant_stream_does_not_save_half_of_another_message(stage):
+    got, readers = await begin(stage, "follow", items=1)
+    calls = asyncio.ensure_future(stage.ask("halves"))
+    await stage.sim.run_for(3)
+    stage.sim.kill(FIRST)
+    await calls
+    assert await stage.ask("read") == stage.all_are({})
+    assert got == stage.all_are([stage.sim.full(FIRST)])
+    await stage.each(lambda one: read(stage, one, "count", 1, got={}))
+    assert not any(await readers)
+
+
+class Feed(quorate.GenServer):
+    @quorate.idempotent
+    async def count(self, n):
+        for number in range(quorate.stream_position(), n):
+            await asyncio.sleep(STEP_S)
+            yield number
+
+
+def test_an_idempotent_stream_follows_a_name():
+    name = quorate.Name(Feed, "feed")
+
+    async def serve(node):
+        while True:
+            ref = await node.start(Feed)
+            with suppress(quorate.NameTaken):
+                return await node.registry.register(name, ref)
+            await asyncio.sleep(1)
+
+    async def collect(node):
+        return [number async for number in node.named(name).within(CALL_S).stream(Feed.count, 30)]
+
+    async def main():
+        async with Simulation(seed=1, nodes=3) as sim:
+            await sim.start("n2", serve(sim.node("n2")))
+            reading = sim.start("n1", collect(sim.node("n1")))
+            await sim.run_for(1)
+            sim.kill("n2")
+            await sim.start("n3", serve(sim.node("n3")))
+            assert await reading == list(range(30))
+
+    simulate(main)
