@@ -225,7 +225,8 @@ class Groups:
     ) -> Subscriber[T] | None:
         """Like `join`, but typed. With a `server`, each message is cast to its `method`. Without, returns a `Subscriber`."""
         if server is None:
-            return Subscriber(self._node, partial(self.join, topic, metadata=metadata, backlog=backlog))
+            join = partial(self.join, topic, metadata=metadata, backlog=backlog)
+            return Subscriber(self._node, join, self._replicator.spread)
         name, pid = method_name(method), local_cell(self._kernel, server).pid
         self.join(topic, pid, metadata=metadata, backlog=backlog)
         self._fanout.cast_to(self._key(topic), pid, name)

@@ -48,6 +48,7 @@ PAUSE_S = 0.05  # before a peer is called again that had no news, or whose send 
 PAGES = 32  # in one reply: about 1 MiB
 KEEP_S = 120.0  # for the rows of a node that cannot be reached
 PATIENCE_S = 0.5  # of `refresh`
+JOIN_S = 2.0  # for other nodes to confirm that they see a subscriber
 SLICE = 500  # rows removed in one turn of the loop
 METADATA_LIMIT_BYTES = 16 * 1024
 
@@ -74,6 +75,9 @@ class _Peer:
     seen_at: float = 0.0  # when it was last visible
     failures: int = 0  # of calls, in all
     late: bool = False  # it has not answered a barrier in time, nor since
+    has_seen: Cursor | None = None  # of this node's rows, as its last call has shown
+    silent: bool = False  # it has not confirmed a change in time, nor called since
+    heard: asyncio.Event = field(default_factory=asyncio.Event)  # for `spread`
     barrier: "asyncio.Future[bool] | None" = None  # the next one, which has not been sent
     sent_barrier: "asyncio.Future[bool] | None" = None
     wake: asyncio.Event = field(default_factory=asyncio.Event)  # there is a reason to call it again now
@@ -108,6 +112,7 @@ class Replicator:
         self._listed = listed
         self._contacts = contacts
         self._knows_members = False
+        self._spread = False  # at least once
         self._closed = False
         self._peers: dict[str, _Peer] = {}
         self._processes: dict[int, dict[int, Row]] = {}  # their rows, by serial and id
@@ -142,6 +147,7 @@ class Replicator:
             request.reply([encode_page(self.own.page(cursor))])
         self._waiting.clear()
         for peer in self._peers.values():
+            peer.heard.set()
             for barrier in (peer.barrier, peer.sent_barrier):
                 if barrier is not None and not barrier.done():
                     barrier.set_result(False)
@@ -213,6 +219,12 @@ class Replicator:
                 raise DecodeError("invalid request for the changes of groups")
         if self._listed or self._members is not None:
             self._follow(name)
+        if (peer := self._peers.get(name)) is not None:
+            peer.has_seen, peer.silent = (
+                cursor if wait else Cursor(),
+                False,
+            )  # it waits only if its copy is visible
+            peer.heard.set()
         if (earlier := self._waiting.pop(name, None)) is not None:  # its caller may still wait
             self._tasks.start(self._answer(earlier[0], [earlier[1]]))
         if wait and cursor == self.own.cursor and self._node.is_linked(name):
@@ -276,6 +288,7 @@ class Replicator:
                 peer.failures += 1
                 self._set_visible(peer, False)
                 peer.progress.set()
+                peer.heard.set()
                 if isinstance(error, DecodeError):  # the peer's own calls must not hasten the next one
                     self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
                     await sleep(self._clock, RETRY_S)
@@ -335,6 +348,8 @@ class Replicator:
         if page.complete:
             peer.complete = page.cursor
         peer.progress.set()
+        if peer.has_seen is None:
+            peer.heard.set()
 
     def _set_visible(self, peer: _Peer, visible: bool) -> None:
         peer.goal = None
@@ -381,6 +396,43 @@ class Replicator:
             peers, None if timeout_s is None else max(0.0, began + timeout_s - self._clock.monotonic())
         )
         return sorted(peer.name for peer in failed if not self._knows_members or self._is_present(peer))
+
+    async def spread(self) -> list[str]:
+        """Wait until the other nodes see all earlier changes of this one. Returns the nodes that have not confirmed it.
+
+        It costs no message, because each node asks for the next changes as soon as it has these. A node that does not delays
+        one call, by `JOIN_S`.
+        """
+        goal = self.own.cursor
+        if not self._spread:
+            await self._read_members(PATIENCE_S)
+            self._spread = True
+        peers = list(self._peers.values())
+
+        def is_member(peer: _Peer) -> bool:
+            return self._store.peek(member_key(peer.name)).value is not None
+
+        def lacks(peer: _Peer) -> bool:
+            if peer.has_seen is not None:
+                return not peer.has_seen.includes(goal)
+            # Until it has replied once, it is not known whether a node that is no member follows this one.
+            return is_member(peer) or (peer.copy is None and not peer.failures)
+
+        def may_confirm(peer: _Peer) -> bool:
+            reachable = not peer.failures or self._node.is_linked(peer.name)
+            return reachable and not (self._closed or peer.silent)
+
+        try:
+            async with timeout(self._clock, JOIN_S):
+                for peer in peers:
+                    while lacks(peer) and may_confirm(peer):
+                        peer.heard.clear()
+                        await peer.heard.wait()
+        except TimeoutError:
+            for peer in filter(lacks, peers):
+                peer.silent = True
+        expected = (peer for peer in peers if self._is_present(peer) or peer.name in self._contacts)
+        return sorted(peer.name for peer in expected if lacks(peer))
 
     async def _read_members(self, timeout_s: float | None) -> None:
         """Make sure that the members are known, if a majority answers. A node that has just started has no copy of the store."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar, cast, get_origin
@@ -49,12 +49,22 @@ class Subscriber(Generic[T]):
         async with node.groups.subscribe(PRICES) as prices:
             async for price in prices: ...
 
+    Entering waits until the other nodes know of it, so it gets all that is published from then on. `unreached` has the nodes
+    that are down, cut off, or have not confirmed within 2 s: it gets their messages only from when they are back.
+
     `missed` counts the messages that were dropped before the last one that was read. The iteration ends when the block ends,
     or the node closes.
     """
 
-    def __init__(self, node: ProcessNode, join: Callable[[Pid], object]) -> None:
+    def __init__(
+        self,
+        node: ProcessNode,
+        join: Callable[[Pid], object],
+        spread: Callable[[], Awaitable[list[str]]] | None = None,
+    ) -> None:
         self.missed = 0
+        self.unreached: list[str] = []
+        self._spread = spread
         self._node = node
         self._join = join
         self._pid: Pid | None = None
@@ -78,6 +88,8 @@ class Subscriber(Generic[T]):
         self._node.watch(self._pid, lambda _: self._news.set())
         try:
             self._join(self._pid)
+            if self._spread is not None:
+                self.unreached = await self._spread()
         except BaseException:
             await self.__aexit__()
             raise
