@@ -6,7 +6,7 @@ PACKAGE := $(VENV)/.package
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-WORKLOADS ?= registry groups singletons handoff entities jobs partitioned durable keyed register store messages memory
+WORKLOADS ?= registry groups singletons handoff entities jobs partitioned durable keyed streams register store messages memory
 SEEDS ?= 1..100
 SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store

@@ -106,11 +106,13 @@ from .scheduling.tracing import Tracer, portable
 from .servers.control import ProcessControl
 from .servers.dependents import Dependents
 from .servers.gen_server import GenServer
+from .servers.generators import stream_position
 from .servers.invocation import CallRejected, call_method
 from .servers.reentrancy import reentrant
 from .servers.ref import Ref, method_name
 from .servers.replies import CallerError, From, raises
 from .servers.start import start_held
+from .servers.streams import ReplyStream
 from .servers.sys import Statistics, Sys, TraceEvent
 from .supervision.application import Application
 from .supervision.child_spec import ChildSpec, child
@@ -254,6 +256,7 @@ __all__ = [
     "RegisteredType",
     "RemoteError",
     "RemoteName",
+    "ReplyStream",
     "Request",
     "ResultLost",
     "Results",
@@ -314,6 +317,7 @@ __all__ = [
     "split",
     "start_held",
     "start_proxy",
+    "stream_position",
     "timeout",
     "unpack",
 ]

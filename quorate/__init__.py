@@ -99,6 +99,7 @@ if TYPE_CHECKING:
         Ref,
         RemoteError,
         RemoteName,
+        ReplyStream,
         ResultLost,
         Results,
         Runtime,
@@ -120,6 +121,7 @@ if TYPE_CHECKING:
         raises,
         reentrant,
         register_type,
+        stream_position,
     )
     from quorate.core.goals import always, reachable, sometimes
     from quorate.hashing import Ring
@@ -177,10 +179,11 @@ if TYPE_CHECKING:
         factory,
         idempotent,
         only_one,
+        yields_unsaved,
     )
 
     from .background import BackgroundNode, start
-    from .client import SyncClient, SyncRef, connect
+    from .client import SyncClient, SyncRef, SyncStream, connect
     from .loop import run
     from .members import Member
     from .monitoring.checks import health, notify_systemd
@@ -307,6 +310,7 @@ __all__ = [
     "RegistryError",
     "RemoteError",
     "RemoteName",
+    "ReplyStream",
     "ResultLost",
     "Results",
     "Ring",
@@ -329,6 +333,7 @@ __all__ = [
     "SupervisorError",
     "SyncClient",
     "SyncRef",
+    "SyncStream",
     "Sys",
     "TLSMismatch",
     "Table",
@@ -366,6 +371,8 @@ __all__ = [
     "sim_test",
     "sometimes",
     "start",
+    "stream_position",
+    "yields_unsaved",
 ]
 
 # The modules that have these names, each after those that it imports. They are always loaded in this order, so threads

@@ -35,7 +35,7 @@ from .names.registration import Entry, Name
 from .names.registry import Page, Registered, Registry
 from .namespace import Namespace
 from .objects.blocking import Own
-from .objects.durable import Durable
+from .objects.durable import Durable, yields_unsaved
 from .objects.jobs import cron, every
 from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
@@ -115,6 +115,7 @@ __all__ = [
     "names_page",
     "only_one",
     "state_store",
+    "yields_unsaved",
 ]
 
 _aliases.install_in_registry(_sys.modules[__name__])

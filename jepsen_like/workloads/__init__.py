@@ -29,6 +29,7 @@ from .partitioned import PartitionedWorkload
 from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
 from .singletons import HandoffWorkload, SingletonsWorkload
+from .streams import StreamsWorkload
 
 WORKLOADS: dict[str, type[Workload]] = {
     workload.name: workload
@@ -42,6 +43,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         PartitionedWorkload,
         DurableWorkload,
         KeyedWorkload,
+        StreamsWorkload,
         RegisterWorkload,
         StoreWorkload,
         MessagesWorkload,
@@ -98,6 +100,7 @@ __all__ = [
     "SingletonsWorkload",
     "Skipped",
     "StoreWorkload",
+    "StreamsWorkload",
     "Workload",
     "carry_out",
     "find_workload",

@@ -4,6 +4,7 @@ Its parts are named `<name>` for a value, and `<name>\\0<encoded key>` for a row
 returns a copy, and what is in memory is what will be stored.
 """
 
+from asyncio import Event
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
@@ -175,6 +176,7 @@ class StoredState:
         self._replaced: dict[bytes, int] = {}  # tables since the last write, and `_assignments` before that
         self._unsaved: dict[bytes, bytes | None] = {}
         self._saving: Pending[None] | None = None  # the last write
+        self._next_write: Event | None = None  # if somebody waits for it
         self._saved_at: float | None = None
         self._failure: Exception | None = None  # why the store will never have what is in memory
         self._refused = False  # the store has refused a write
@@ -250,6 +252,12 @@ class StoredState:
 
     async def _saved(self) -> None:
         self._write()
+        await self._written()
+
+    async def _saved_by_next_write(self) -> None:
+        """Like `_saved`, but leave it to a message in progress when to write."""
+        self._next_write = self._next_write or Event()
+        await self._next_write.wait()
         await self._written()
 
     async def _written(self) -> None:
@@ -407,6 +415,9 @@ class StoredState:
             self._abandon()
         elif (copies := self._copies.get(None)) is not None:
             self._report(copies.lost(over=False))
+        if self._next_write is not None:
+            self._next_write.set()
+            self._next_write = None
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
         self._replaced.clear()

@@ -7,6 +7,7 @@ from typing import Any
 
 from . import process_plants as process
 from . import store_plants as store
+from . import stream_plants as streams
 
 ELECTIONS = "elections"
 """The workload of `elections.py`: the pure Raft core alone, without faults of its own."""
@@ -254,6 +255,27 @@ _ALL = (
         "a reminder that is set again is forgotten, although it was due and has not been handled",
         process.due_reminder_displaced,
         "durable",
+        faults="kill,partition,pause",
+    ),
+    PlantedBug(
+        "broken-stream-ends",
+        "a stream whose producer is lost ends as if it were complete",
+        streams.broken_stream_ends,
+        "streams",
+        faults="kill,partition,pause",
+    ),
+    PlantedBug(
+        "stream-resumed-too-early",
+        "an idempotent stream goes on with the last item that has arrived",
+        streams.stream_resumed_too_early,
+        "streams",
+        faults="kill,partition,pause",
+    ),
+    PlantedBug(
+        "item-before-its-save",
+        "a `Durable` yields items without saving its changes",
+        streams.item_before_its_save,
+        "streams",
         faults="kill,partition,pause",
     ),
     PlantedBug(

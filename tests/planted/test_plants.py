@@ -57,6 +57,7 @@ from tests.registry.groups.support import Box, member, merge, on, owner
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
+from . import stream_plants
 from .bugs import BUGS
 
 ABC = Configuration(frozenset("abc"))
@@ -549,6 +550,9 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "due-reminder-displaced": keeps_the_contract(
         "singleton", DurableByReminderThatGoesOn, struck_by(contract.kill), 1.0
     ),
+    "broken-stream-ends": stream_plants.a_broken_stream_raises,
+    "stream-resumed-too-early": stream_plants.a_resumed_stream_repeats_nothing,
+    "item-before-its-save": stream_plants.an_item_is_saved,
     "members-outlive-their-exit": a_member_that_exits_during_a_partition_is_gone,
     "conflict-without-merge": the_loser_of_a_conflict_is_merged,
     "vote-not-stored": a_vote_is_written,
