@@ -14,6 +14,7 @@ from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where, names_page
 
 from . import inspection
+from .entities import EntityOperations
 from .reports import Reporting, Reports
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
@@ -43,6 +44,7 @@ class Operations:
         self._why_not_ready = why_not_ready
         self._backups = Backups(node.runtime.clock, self._take_backup)
         self._reports: Reports | None = None
+        self.entities = EntityOperations(node, lambda: parts.singletons)
         node.admin.add("backup", self._backups.part)
         node.admin.add("status", self._status)
         node.admin.add("names", self._names)

@@ -178,6 +178,11 @@ class Merges:
             self._shard.states.tidy()
 
 
+def waits_for(item: KeyValue, head: bytes) -> bytes | None:
+    """If a record of the shard whose records begin with `head` is a waiting state: the key of its object."""
+    return _decoded(item)[0] if item.key.startswith(_STATE, len(head)) else None
+
+
 def _decoded(item: KeyValue) -> tuple[bytes, Parked[bytes | None]]:
     """The key of the object for which a state waits, and that state."""
     key, *fields = unpack(item.value[FENCE_BYTES:])[:6]

@@ -1,15 +1,26 @@
-"""Entities: a key runs from its first message until it is idle. The shards of a class on a node share its `running_limit` equally."""
+"""Entities: a key runs from its first message until it is idle. The shards of a class on a node share its `running_limit` equally.
+
+A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
+and later messages wait meanwhile.
+"""
 
 import asyncio
+from functools import partial
 from itertools import islice
+from math import inf
 
-from quorate.core import CalleeExited, EncodeError, Timer, TooLarge, safe_repr
-from quorate.registry.errors import DoesNotStart
+from quorate.core import CalleeExited, EncodeError, QuorateError, Timer, TooLarge, safe_repr
+from quorate.registry.errors import ClaimLost, DoesNotStart
+from quorate.registry.objects.durable import Durable
+from quorate.registry.records.keys import STORED
+from quorate.registry.routing.messages import DELETE
+from quorate.registry.states.records import Stored
 
 from .activation import Activation, HandOverTooSlow
-from .by_key import StatesByKey
+from .by_key import StatesByKey, state_in
 from .fences import Fences
 from .lifecycle import DELETED, Event, Stage
+from .message import Message
 from .shard import SAVED, Keys, Shard
 
 LOOK_S = 10.0  # between two searches for idle entities, at most
@@ -25,6 +36,7 @@ class OnDemand(Keys):
         self._fences = Fences(shard.lease, shard.settle_all)
         self._used: dict[bytes, float] = {}  # when each got its last message; the latest is at the end
         self._timer: Timer | None = None
+        self._deleting: set[bytes] = set()
         shard.site.partitions[shard.kind] += 1
 
     def close(self) -> None:
@@ -42,14 +54,26 @@ class OnDemand(Keys):
     def settle(self, key: bytes) -> None:
         """A reminder or a parked state must not start an entity that has retired since."""
         waiting = self.shard.waiting.get(key, ())
-        if any(getattr(message.caller, "current", True) for message in waiting):
-            self._start(key)
-        elif waiting:
+        first = next((message for message in waiting if getattr(message.caller, "current", True)), None)
+        if first is None:
             self.shard.refuse(key, lambda: DoesNotStart("it has retired"), lambda _: True)
+        elif first.request.method != DELETE:
+            self._start(key)
+        elif fence := self._fence_for(key):
+            self._deleting.add(key)
+            self.shard.take(key, lambda message: message is first)
+            self.shard.site.task(self._delete(first, fence))
+
+    def is_busy(self) -> bool:
+        return bool(self._deleting)
+
+    def _fence_for(self, key: bytes) -> int:
+        """The fence for a start or a deletion. 0: the key is settled again later."""
+        return 0 if key in self._deleting else self._fences.take(key)
 
     def _start(self, key: bytes) -> Activation | None:
         shard, kind = self.shard, self.shard.kind
-        if not (fence := self._fences.take(key)):
+        if not (fence := self._fence_for(key)):
             return None
         if kind.idle_after_s is not None:
             if len(self._used) * shard.site.partitions[kind] >= kind.running_limit:
@@ -60,28 +84,60 @@ class OnDemand(Keys):
         return shard.activate(key, fence)[0]
 
     def gone(self, activation: Activation) -> None:
-        """Messages that wait start it again, unless they would always find it exiting."""
+        """Messages that wait start it again, unless they would always find it exiting. A deletion may cure that."""
         shard, key, error = self.shard, activation.key, activation.error
         del self._used[key]
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
             text = f"{activation} does not start on {shard.site.node.name}: {safe_repr(error)}"
+            deletions = (one.number for one in shard.waiting.get(key, ()) if one.request.method == DELETE)
+            until = next(deletions, inf)
             count = shard.refuse(
-                key, lambda: DoesNotStart(f"{text}; the call was not handled"), lambda _: True
+                key, lambda: DoesNotStart(f"{text}; the call was not handled"), lambda one: one.number < until
             )
             trace = error if isinstance(error, Exception) else None
             activation.log.error("%s; %d messages to it were not handled", text, count, exc_info=trace)
         shard.settle(key)
 
     async def erase(self, activation: Activation) -> None:
-        """Reminders go last: if the node dies in between, one that makes the entity retire does so again."""
-        shard, key, server = self.shard, activation.key, activation.server
-        assert isinstance(shard.states, StatesByKey) and server is not None
-        await shard.states.delete(key, activation.fence)
+        states = self.shard.states
+        assert isinstance(states, StatesByKey)
+        await states.delete(activation.key, activation.fence)
         activation.deleted()
-        for pending in (server._quorate_erase(), shard.reminders().cancel(key, None)):
+        await self._erase_stored(activation.key)
+
+    async def _erase_stored(self, key: bytes) -> bool:
+        """Delete the stored state and the reminders of a key. Returns whether it had a stored state.
+
+        Reminders go last: if the node dies in between, one that makes the entity retire does so again.
+        """
+        shard, found = self.shard, list[bool]()
+        was_durable = Stored.decode(shard.site.store.peek(STORED + shard.lease.name).value).store
+        durable = issubclass(shard.kind, Durable) or was_durable == shard.site.stores.states.name
+        erased = shard.stored().erase(key, partial(found.append, True)) if durable else None
+        for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()
+        return bool(found)
+
+    async def _delete(self, message: Message, fence: int) -> None:
+        """Delete an entity that does not run. That uses up `fence`, so all earlier runs are deleted, and the next has a higher one."""
+        shard, key, states = self.shard, message.key, self.shard.states
+        assert isinstance(states, StatesByKey)
+        try:
+            existed = bool(await shard.reminders().of(key)) or state_in(states.record(key).last) is not None
+            if not await shard.lease.persist(partial(states.delete, key, fence)):
+                raise ClaimLost(shard.describe(key), fence)
+            message.reply(await self._erase_stored(key) or existed)
+        except QuorateError as error:
+            why = "its node has lost the partition" if isinstance(error, ClaimLost) else str(error)
+            text = f"{shard.describe(key)} may not have been deleted, or only in part: {why}"
+            message.fail(CalleeExited(text, why))
+        finally:
+            self._deleting.remove(key)
+        self._fences.stopped(key, fence, tidy=shard.is_open)
+        shard.answered(message)
+        shard.settle(key)
 
     # Idle entities
 

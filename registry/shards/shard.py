@@ -99,6 +99,10 @@ class Keys:
         """Carry out `retire`, and call `activation.deleted` as soon as there is no way back."""
         raise NotImplementedError
 
+    def is_busy(self) -> bool:
+        """Whether a message is in progress without an activation. `Shard.answered` is called at its end."""
+        return False
+
     def close(self) -> None:
         """The shard ends."""
 
@@ -225,7 +229,9 @@ class Shard:
             return STOP_PATIENCES * self.lease.patience_s() + site.kernel.config.exit_deadline_s
 
         countdown = Countdown(site.pacer, limit_s())
-        while any(not alone or one.stage is not Stage.HANDED for one in self.active.values()):
+        while self.keys.is_busy() or any(
+            not alone or one.stage is not Stage.HANDED for one in self.active.values()
+        ):
             if staying := [one for one in self.active.values() if one.stage <= Stage.RUNNING]:
                 begun: asyncio.Future[None] = site.kernel.loop.create_future()
                 site.stops.add(self._leave, staying)
@@ -379,18 +385,24 @@ class Shard:
     def answered(self, message: Message) -> None:
         self._chained.pop(message, None)
         self.steer()
+        if self._change is not None and not self.active:
+            self._changed()
 
     def refuse(self, key: bytes, error: Callable[[], Exception], chosen: Callable[[Message], bool]) -> int:
         """Fail the chosen ones of the messages that wait for a key. Returns their number."""
-        waiting = self._take_waiting(key)
-        if others := [message for message in waiting if not chosen(message)]:
-            self.waiting[key] = others
-            self._waiting_bytes[key] = sum(message.origin.size_bytes for message in others)
-        refused = [message for message in waiting if chosen(message)]
+        refused = self.take(key, chosen)
         for message in refused:
             self._chained.pop(message, None)
         self.site.starts.add(lambda message: message.refuse(error()), refused)
         return len(refused)
+
+    def take(self, key: bytes, chosen: Callable[[Message], bool]) -> list[Message]:
+        """Remove the chosen ones of the messages that wait for a key, and return them."""
+        waiting = self._take_waiting(key)
+        if others := [message for message in waiting if not chosen(message)]:
+            self.waiting[key] = others
+            self._waiting_bytes[key] = sum(message.origin.size_bytes for message in others)
+        return [message for message in waiting if chosen(message)]
 
     def _take_waiting(self, key: bytes) -> list[Message]:
         self._waiting_bytes.pop(key, None)

@@ -13,6 +13,7 @@ from typing import Any
 from quorate.consensus import Store, StoreError
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
 from quorate.registry.custody.unlisted import offer_unlisted
+from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name
@@ -68,6 +69,7 @@ class Parts:
         self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
         self.sweeper = Sweeper(self.host.site.stores)
         self._dropped_jobs = DroppedJobs(self.host.site)
+        self.catalog = Catalog(self.host.site, self.host.shards)
         self.record = record(self.host)
         self.controller = Controller(
             node, store, directory, transport, clear=self.wants.clear, max_moves=max_moves, settle_s=settle_s
@@ -86,6 +88,7 @@ class Parts:
         self.transport.submit(self.directory.open)
         self.sweeper.open()
         self._dropped_jobs.open()
+        self.catalog.open()
         offer_unlisted(self.host.site, self.router.ref, self._disk)
         if self._store.session.id:
             self._session_changed(self._store.session.id, True)
@@ -99,6 +102,7 @@ class Parts:
         self.directory.close()
         self.sweeper.close()
         self._dropped_jobs.close()
+        self.catalog.close()
         await self.host.site.kill_children()
         await self.router.close()
         await self.transport.close()

@@ -20,6 +20,8 @@ from quorate.core import (
     ProcessNode,
     Ref,
 )
+from quorate.registry.entities.coverage import PATIENCE_S
+from quorate.registry.entities.entities import CONCURRENCY, Entities
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.objects.blocking import require_runnable
@@ -97,6 +99,7 @@ class Singletons:
         self._host, self._router = parts.host, parts.router
         self.tally = parts.directory.tally  # for monitoring
         self.survey = Survey(parts.host, parts.controller)
+        self.catalog = parts.catalog  # for the operations on entities
         self._found = 0  # how often `get` had nothing to wait for
 
     async def start(self) -> None:
@@ -184,15 +187,29 @@ class Singletons:
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
-        if check_singleton(kind, self._node.exports)._quorate_jobs:
-            raise NotASingleton(
-                f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
-            )
+        self._check_entity(kind)
         encoded = encode_name(key)
         name = entities_partition(self._node.exports.known_as(kind), encoded)
         self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
         entity_key(name, encoded)  # raises `TooLarge`
         return self._router.entity(name, encoded)
+
+    def entities(
+        self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
+    ) -> Entities[S]:
+        """Return all entities of a class. See `Node.entities`."""
+        self._check_entity(kind)
+        return Entities(self.catalog, self._router, partial(self._identity_of, kind), concurrency, timeout_s)
+
+    def entities_named(self, identity: str) -> Entities[Any]:
+        """`entities` for the command line, with the name under which the entities of a class are stored."""
+        return Entities(self.catalog, self._router, lambda: identity)
+
+    def _check_entity(self, kind: type[S]) -> None:
+        if check_singleton(kind, self._node.exports)._quorate_jobs:
+            raise NotASingleton(
+                f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
+            )
 
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""

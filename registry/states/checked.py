@@ -3,11 +3,17 @@
 The built-in databases check for that in the transaction of each read and write. `Adapted` comes as close as the port allows.
 """
 
+import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Sequence
 
-from .port import Changes, Fence, StateStore, stale
+from quorate.core import slices
+from quorate.registry.errors import StateUnavailable
+
+from .port import KEYS_AT_ONCE, Changes, Fence, StateStore, stale
 
 LOWEST = Fence(0, 0, 0)
+FENCES_AT_ONCE = 32  # that are read concurrently
 
 
 class CheckedStore(ABC):
@@ -27,6 +33,10 @@ class CheckedStore(ABC):
         """The owner's fence, and a state with all writes up to it. Raises `StateUnavailable` if that one state is lost."""
 
     @abstractmethod
+    def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        """The keys of an owner's states, in any order, and perhaps repeated. Raises `StateUnavailable` if it cannot tell."""
+
+    @abstractmethod
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         """Like `save`, but also raises `StaleFence` if the stored fence is below `since`, and the error of `read`."""
 
@@ -39,6 +49,16 @@ class CheckedStore(ABC):
     async def accept_losses(self) -> None:
         """From now on, states that were lost one by one are empty. Only a store that can lose single states overrides this."""
         return
+
+    async def known(self, owners: Sequence[bytes]) -> list[bytes]:
+        """Those of these owners that have a fence."""
+        if (fences := await self.fences()) is not None:
+            return [owner for owner in owners if owner in fences]
+        found: list[bytes] = []
+        async for some in slices(owners, FENCES_AT_ONCE):
+            last = await asyncio.gather(*map(self.fence, some))
+            found += [owner for owner, fence in zip(some, last, strict=True) if fence is not None]
+        return found
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
         return (await self.read(owner, key))[1]
@@ -63,6 +83,16 @@ class Adapted(CheckedStore):
     async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
         parts = await self._store.load(owner, key)
         return await self.fence(owner), parts
+
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        entity_keys = getattr(self._store, "entity_keys", None)
+        if entity_keys is None:
+            raise StateUnavailable(
+                f"the state store ({self.name}) cannot list its keys. Add this method to {type(self._store).__qualname__}: "
+                "`async def entity_keys(self, owner: bytes) -> Iterable[bytes]`, which returns the keys that have any part"
+            )
+        async for some in slices(await entity_keys(owner), KEYS_AT_ONCE):
+            yield list(map(bytes, some))
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         if since > LOWEST and (await self.fence(owner) or LOWEST) < since:

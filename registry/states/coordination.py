@@ -7,7 +7,9 @@ and a change rewrites those that it touches.
     sp/<owner><key><bucket>    parts and their values; owner and key each begin with their length
 """
 
+import asyncio
 from collections import defaultdict
+from collections.abc import AsyncIterator, Sequence
 
 from quorate.consensus import (
     OPS_LIMIT,
@@ -25,7 +27,7 @@ from quorate.hashing import hash64
 from quorate.registry.records.keys import PARTS, sized
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .port import Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, stale
 from .records import fence_in
 
 BUCKETS = 64  # another number would lose parts
@@ -50,6 +52,17 @@ class CoordinationStates:
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
         buckets = await self._store.range(_head(owner) + sized(key))
         return {part: value for bucket in buckets for part, value in _parts_in(bucket).items()}
+
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        """See `CheckedStore.key_pages`."""
+        head = after = _head(owner)
+        while True:
+            buckets = await self._store.page(head, after, KEYS_AT_ONCE)
+            yield [bucket.key[len(head) + 2 : -1] for bucket in buckets]
+            if len(buckets) < KEYS_AT_ONCE:
+                return
+            after = buckets[-1].key[:-1] + bytes([BUCKETS])
+            await asyncio.sleep(0)
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         head = _head(owner)

@@ -78,9 +78,11 @@ class Stores:
         self.clock = clock
         self.task = task
         self.reminders = CoordinationStates(store, groups)
-        self.states: StateStore = states or self.reminders
+        self.states: CoordinationStates | VoterStates | CheckedStore = self.reminders
         self.tenancy: Tenancy | None = None
-        if states is not None and not isinstance(states, VoterStates):
+        if isinstance(states, VoterStates):
+            self.states = states
+        elif states is not None:
             self.states = database = states if isinstance(states, CheckedStore) else Adapted(states)
             self.tenancy = Tenancy(database, store, clock, task)
         self._report_at = -inf
@@ -166,11 +168,13 @@ class Owned:
 
         return self.run(attempt, patience_s=LOAD_S)
 
-    def erase(self, key: bytes) -> Pending[None]:
-        """Delete a state."""
+    def erase(self, key: bytes, found: Callable[[], object] = lambda: None) -> Pending[None]:
+        """Delete a state. `found` is called if there is one."""
 
         async def attempt() -> None:
             token, parts = await self._load(key)
+            if parts:
+                found()
             await self.save(key, token, Erasure(dict.fromkeys(parts)))
 
         return self.run(attempt)

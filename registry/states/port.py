@@ -9,6 +9,9 @@ Changes = Mapping[bytes, bytes | None]
 """New values by part. None deletes the part."""
 
 
+KEYS_AT_ONCE = 500  # that a built-in store lists in one request
+
+
 class Erasure(dict[bytes, bytes | None]):
     """Changes that delete all parts of a state. A store may delete the state as a whole instead."""
 
@@ -43,6 +46,10 @@ class StateStore(Protocol):
 
     A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.
+
+    For `Node.entities`, a store should also have this method. It returns the keys for which `load` would return any part, in any order:
+
+        async def entity_keys(self, owner: bytes) -> Iterable[bytes]: ...
     """
 
     @property

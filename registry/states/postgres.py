@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from hashlib import sha256
 from typing import Any
 
 import asyncpg
@@ -13,7 +14,7 @@ from quorate.consensus.engines.sql.postgres_schema import DURABLY, entrance, fin
 from quorate.consensus.engines.sql.postgres_url import read_url
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, stale
 
 log = logging.getLogger("quorate.registry")
 
@@ -67,6 +68,17 @@ READ = """
 SELECT NULL, convert_to(fence, 'UTF8') FROM {schema}.quorate_fences WHERE sha256(owner) = sha256($1)
 UNION ALL SELECT part, value FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) = sha256($2)
 """
+# One step in the index for each key, however many parts it has. $2 is the hash of the last key that was listed.
+KEYS = """
+WITH RECURSIVE found (key) AS (
+    (SELECT key FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($1) AND sha256(key) > $2 ORDER BY sha256(key) LIMIT 1)
+    UNION ALL SELECT (
+        SELECT next.key FROM {schema}.quorate_parts AS next
+        WHERE sha256(owner) = sha256($1) AND sha256(next.key) > sha256(found.key) ORDER BY sha256(next.key) LIMIT 1
+    ) FROM found WHERE key IS NOT NULL
+)
+SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $3)
+"""
 CHANGE = """
 WITH changes AS (SELECT * FROM unnest($3::bytea[], $4::bytea[]) AS given (part, value)),
 deleted AS (
@@ -112,6 +124,16 @@ class PostgresStates(CheckedStore):
             parts = dict(await connection.fetch(READ.format(schema=self._schema), owner, key))
         text = parts.pop(None, None)
         return None if text is None else Fence.parse(text.decode()), parts
+
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        after = b""
+        while True:
+            async with self._connection() as connection:
+                keys = await connection.fetchval(KEYS.format(schema=self._schema), owner, after, KEYS_AT_ONCE)
+            yield keys
+            if len(keys) < KEYS_AT_ONCE:
+                return
+            after = sha256(keys[-1]).digest()
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         async with self._fenced(owner, fence, since, known=must_exist(changes, since)) as connection:

@@ -11,7 +11,7 @@ it, and the set is whole. Earlier versions ignore the space, and write fences wi
 """
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -21,7 +21,7 @@ from redis.exceptions import ResponseError
 from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, stale
 
 log = logging.getLogger("quorate.registry")
 
@@ -42,6 +42,12 @@ local function lost() return not exists(KEYS[3]) and (lists(KEYS[3]) or vouched 
 READ = f"""{PRELUDE}
 if lost() then return {LOST} end
 return {{last or '', redis.call('HLEN', KEYS[3]), redis.call('HSCAN', KEYS[3], ARGV[1], 'COUNT', {PAGE})}}
+"""
+# ARGV: the cursor. The names are returned as one string, which the client parses much faster.
+LIST = f"""{PRELUDE}
+if vouched and not lists(KEYS[2]) then return {LOST} end
+local page = redis.call('SSCAN', KEYS[2], ARGV[1], 'COUNT', {KEYS_AT_ONCE})
+return {{page[1], table.concat(page[2], ' ')}}
 """
 # ARGV: the fence, the lowest one that may be stored (empty: the owner may be new), the number of parts to delete, these parts,
 # and then parts with their values.
@@ -83,6 +89,7 @@ class RedisStates(CheckedStore):
         self._pool = BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
         self._redis: Any = Redis(connection_pool=self._pool)
         self._read = self._redis.register_script(READ)
+        self._list = self._redis.register_script(LIST)
         self._write = self._redis.register_script(WRITE)
         self._delete = self._redis.register_script(DELETE)
         self._list_hash = self._redis.register_script(LIST_HASH)
@@ -117,6 +124,17 @@ class RedisStates(CheckedStore):
         if len(texts) > 1 or len(parts) != count:  # a cursor means nothing to another server
             raise OSError("the state or the server has changed while the state was being read")
         return _fence_in(texts.pop()), parts
+
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        head, cursor = _keys(owner)[2], b"0"
+        while True:
+            async with self._server():
+                if (page := await self._list(_keys(owner), [cursor])) == LOST:
+                    raise _lost()
+            cursor, names = page[0], page[1].decode().split()
+            yield [bytes.fromhex(name[len(head) :]) for name in names if name.startswith(head)]
+            if cursor == b"0":
+                return
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         deleted = [part for part, value in changes.items() if value is None]

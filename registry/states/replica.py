@@ -19,6 +19,7 @@ from typing import NamedTuple
 from crc32c import crc32c
 
 from quorate.consensus import KeyValue
+from quorate.registry.records.keys import sized
 
 from .journal import Progress, after, changes_of, prefix_of
 from .sqlite import Damaged, SqliteFile
@@ -173,6 +174,18 @@ def read_page(database: Connection, cluster: bytes, floor: int, prefix: bytes, s
         rows.append((key, value))
         page_bytes += len(key) + len(value)
     return Page(progress.position, rows, None)
+
+
+def read_keys(database: Connection, cluster: bytes, floor: int, prefix: bytes, start: bytes) -> Page | None:
+    """Like `read_page` for the prefix of an owner, but with one row for each state: its key, and no value."""
+    progress = read_progress(database, cluster)
+    if not progress.is_current(floor):
+        return None
+    query = "SELECT key FROM rows WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
+    rows = database.execute(query, (max(prefix, start), _end(prefix), PAGE_ROWS)).fetchall()
+    keys = list(dict.fromkeys(prefix_of(row[len(prefix) :]) for (row,) in rows))
+    rest = _end(prefix + sized(keys[-1])) if len(rows) == PAGE_ROWS else None
+    return Page(progress.position, [(key, b"") for key in keys], rest)
 
 
 def check_page(database: Connection, cluster: bytes, start: bytes) -> Page | None:

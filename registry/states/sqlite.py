@@ -2,14 +2,14 @@
 
 import asyncio
 import sqlite3
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, TypeVar
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, stale
 
 T = TypeVar("T")
 
@@ -137,6 +137,18 @@ class SqliteStates(CheckedStore):
             return _fence_of(database, owner), dict(database.execute(query, (owner, key)))
 
         return await self._file.run(read)
+
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        query = "SELECT DISTINCT key FROM quorate_parts WHERE owner = ? AND key > ? ORDER BY key LIMIT ?"
+        keys = [b""]
+
+        def read(database: sqlite3.Connection) -> list[bytes]:
+            return [key for (key,) in database.execute(query, (owner, keys[-1], KEYS_AT_ONCE))]
+
+        while True:
+            yield (keys := await self._file.run(read))
+            if len(keys) < KEYS_AT_ONCE:
+                return
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:

@@ -12,7 +12,7 @@ Invariants:
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,7 +37,8 @@ log = logging.getLogger("quorate.registry")
 ROUND_S = 0.2
 ASK_S = 2.0  # for the reply of a replica
 SILENT_S = 30.0  # for which a replica that has sent no page is asked last
-_PROGRESS, _PAGE = "quorate.states.progress", "quorate.states.page"  # services of a node
+# Services of a node.
+_PROGRESS, _PAGE, _KEYS = "quorate.states.progress", "quorate.states.page", "quorate.states.keys"
 
 
 @dataclass(eq=False)
@@ -66,13 +67,13 @@ class Replicas:
         found, floor = await self.progress(names), self.floor()
         return [name for name, one in found.items() if floor and not (one and one.is_current(floor))]
 
-    async def page(self, floor: int, prefix: bytes, start: bytes) -> Page:
+    async def page(self, floor: int, prefix: bytes, start: bytes, service: str = _PAGE) -> Page:
         """A page of any replica that is at or above `floor`. Raises `OSError`."""
         node, names = self.node, self.keepers()
         now = node.runtime.clock.monotonic()
         self._silent = {name: until for name, until in self._silent.items() if now < until}
         for name in sorted(names, key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))):
-            if reply := await self._ask(name, _PAGE, floor, prefix, start):
+            if reply := await self._ask(name, service, floor, prefix, start):
                 return Page(*reply)
             self._silent[name] = now + SILENT_S
         raise OSError(f"none of {', '.join(names)} has replied with a current replica of the states")
@@ -102,6 +103,7 @@ class VoterStates:
         if database is not None:
             self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
             self._node.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
+            self._node.kernel.services[_KEYS] = partial(self._serve, database, replica.read_keys)
             self._tasks.start(self._keep_up(database))
             self._tasks.start(self._keep_trimming())
 
@@ -128,6 +130,27 @@ class VoterStates:
             raise OSError("the state was written while it was being read")
         return parts
 
+    async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
+        """See `CheckedStore.key_pages`. For a state that the journal changes, its last record decides, or else a load."""
+        prefix = sized(owner)
+        records = await self._store.range(RECORDS + prefix)
+        floor = self._replicas.floor()
+        last: dict[bytes, bytes] = {}  # records by key
+        start = prefix if floor else None
+        for record in journal.after(floor, records):
+            if rest := journal.prefix_of(record.value)[len(prefix) :]:
+                last[journal.prefix_of(rest)] = record.value
+            else:  # all states were deleted, so the replicas have nothing that the journal lacks
+                last, start = {}, None
+        while start is not None:
+            _, rows, start = await self._replicas.page(floor, prefix, start, _KEYS)
+            yield [key for key, _ in rows if key not in last]
+        for key, data in last.items():
+            changes = journal.changes_of(data)
+            if changes and (any(one is not None for one in changes.values()) or await self.load(owner, key)):
+                yield [key]
+            await asyncio.sleep(0)
+
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         if changes and self._store.peek(FENCES + owner).value is None and await self.fence(owner) is None:
             raise stale(self, fence)
@@ -139,7 +162,7 @@ class VoterStates:
         await self._write(owner, fence, journal.encode_record(sized(owner), None))
 
     async def close(self) -> None:
-        for service in (_PROGRESS, _PAGE):
+        for service in (_PROGRESS, _PAGE, _KEYS):
             self._node.kernel.services.pop(service, None)
         await self._tasks.close()
         if self._database is not None:

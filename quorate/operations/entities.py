@@ -1,0 +1,146 @@
+"""What a node does for `quorate entities` and for the operator's page. Classes are given by name, and keys as text (`literals.py`)."""
+
+from collections.abc import Callable, Mapping
+from contextlib import aclosing
+from math import inf
+from typing import Any
+
+from quorate.core import ProcessNode, QuorateError, slices
+from quorate.registry import NotASingleton, Singletons
+from quorate.registry.entities.catalog import AT_ONCE
+from quorate.registry.entities.contents import plain_state
+from quorate.registry.entities.coverage import Coverage, partitions_by_class
+from quorate.registry.entities.literals import key_in, text_of_key
+from quorate.registry.placement.identities import identity_of
+from quorate.registry.records.keys import decode_name, encode_prefix, partition_of
+
+PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
+STATE_BYTES = 1024 * 1024
+COUNTED_S = 5.0  # between two counts for the page, at least ...
+RESTS = 50  # ... and so many times as long as the last one took
+NUMBER_BYTES = 2  # of the partition in a cursor
+
+
+class EntityOperations:
+    """Adds the operations to a node. Their arguments and results are plain values."""
+
+    def __init__(self, node: ProcessNode, singletons: Callable[[], Singletons]) -> None:
+        self._clock = node.runtime.clock
+        self._singletons = singletons
+        self._counts: list[dict[str, Any]] | None = None
+        self._counted_at = self._due = -inf
+        node.admin.add("entity_classes", self._classes)
+        node.admin.add("entity_keys", self._keys)
+        node.admin.add("entity", self._show)
+        node.admin.add("delete_entity", self._delete)
+
+    def last_counts(self) -> list[dict[str, Any]] | None:
+        """The classes as they were last counted, or None before that. If the counts are old, this begins to count again."""
+        now = self._clock.monotonic()
+        if now >= self._due:
+            self._due = inf
+            self._singletons().catalog.site.task(self._count_again())
+        age = {"age_s": now - self._counted_at}
+        return None if self._counts is None else [one | age for one in self._counts]
+
+    async def _count_again(self) -> None:
+        began = self._clock.monotonic()
+        try:
+            counts = await self._count()
+        except QuorateError:  # the age of the last counts shows it
+            self._due = self._clock.monotonic() + COUNTED_S
+            return
+        now = self._clock.monotonic()
+        waited = any(one["missing"] for one in counts)  # that took no work
+        self._counts, self._counted_at = counts, now
+        self._due = now + max(COUNTED_S, (1 if waited else RESTS) * (now - began))
+
+    async def _classes(self, fresh: Any) -> object:
+        return [one | {"age_s": 0.0} for one in await self._count()] if fresh else self.last_counts()
+
+    async def _count(self) -> list[dict[str, Any]]:
+        found = []
+        for kind in await self._kinds():
+            coverage = Coverage(self._singletons().catalog, kind)
+            numbers = await coverage.partitions()
+            count, running = await coverage.count(numbers, b"")
+            if numbers or coverage.missing:
+                counts = {"count": count, "running": running, "partitions": len(numbers)}
+                found.append({"class": kind, **counts, "missing": _by_reason(coverage.missing)})
+        return found
+
+    async def _kinds(self) -> list[str]:
+        """The identities of the classes that have partitions, or are exported."""
+        site = self._singletons().catalog.site
+        used = await partitions_by_class(site)
+        exported = {kind for member in site.directory.members.values() for kind in member.exports}
+        return sorted({*used, *(identity_of(site.store, kind) for kind in exported | site.kinds())})
+
+    async def _coverage(self, name: object) -> Coverage:
+        """Raises `NotASingleton`."""
+        catalog, kinds = self._singletons().catalog, await self._kinds()
+        for given in (str(name), str(name).replace(":", ".")):
+            if (kind := identity_of(catalog.site.store, given)) in kinds:
+                return Coverage(catalog, kind)
+        raise NotASingleton(
+            f"the cluster knows no class {name!r:.200}; it knows {', '.join(map(repr, kinds[:50])) or 'none'}"
+        )
+
+    async def _keys(self, args: Any) -> object:
+        """The cursor `after` is the number of a partition, and the last key that was listed of it."""
+        kind, prefix, after, limit = args
+        coverage, limit = await self._coverage(kind), max(1, min(int(limit), PAGE_KEYS))
+        first, last = int.from_bytes(after[:NUMBER_BYTES], "big"), bytes(after[NUMBER_BYTES:])
+        numbers = [number for number in await coverage.partitions() if number >= first]
+        texts: list[str] = []
+        room = PAGE_CHARACTERS
+        start = last if numbers[:1] == [first] else b""
+        async with aclosing(coverage.pages(numbers, encode_prefix(str(prefix)), start)) as pages:
+            async for number, page in pages:
+                async for some in slices(page.keys, AT_ONCE):
+                    for key in some:
+                        texts.append(text_of_key(key))
+                        room -= len(texts[-1])
+                        if len(texts) >= limit or room <= 0:
+                            missing = {n: why for n, why in coverage.missing.items() if first <= n <= number}
+                            cursor = number.to_bytes(NUMBER_BYTES, "big") + key
+                            return {"keys": texts, "after": cursor, "missing": _by_reason(missing)}
+        missing = {n: why for n, why in coverage.missing.items() if first <= n}
+        return {"keys": texts, "after": b"", "missing": _by_reason(missing)}
+
+    async def _show(self, args: Any) -> object:
+        kind, text, limit_bytes = args
+        coverage, key = await self._coverage(kind), key_in(str(text))
+        look = await coverage.look(key, min(int(limit_bytes), STATE_BYTES))
+        if look is None:
+            return None
+        state, version = await plain_state(look)
+        fields = ("name", "method", "at", "every_s", "tries")
+        return {
+            "class": coverage.kind,
+            "key": text_of_key(key),
+            "partition": partition_of(coverage.kind, key).number,
+            "owner": look.owner,
+            "running": look.fence > 0,
+            "fence": look.fence or None,
+            "state": state,
+            "version": version,
+            "omitted": look.omitted,
+            "reminders": [dict(zip(fields, one, strict=False)) for one in sorted(look.reminders, key=_due)],
+        }
+
+    async def _delete(self, args: Any) -> object:
+        kind, text = args
+        coverage = await self._coverage(kind)
+        return await self._singletons().entities_named(coverage.kind).delete(decode_name(key_in(str(text))))
+
+
+def _due(reminder: Any) -> float:
+    return float(reminder[2])
+
+
+def _by_reason(missing: Mapping[int, str]) -> list[dict[str, Any]]:
+    numbers: dict[str, list[int]] = {}
+    for number, why in sorted(missing.items()):
+        numbers.setdefault(why, []).append(number)
+    return [{"partitions": some, "why": why} for why, some in numbers.items()]

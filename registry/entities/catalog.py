@@ -1,0 +1,269 @@
+"""What a node answers about the entities of one partition. Read only: it starts neither an entity nor a partition.
+
+An entity exists while it runs, or has a checkpoint, a stored state or a reminder. Only the owner of a partition knows which ones run.
+For a partition without an owner, any node with the right state store can answer. `coverage.py` asks.
+
+The stores order keys in different ways. So a page has the lowest keys after a given one, and each page reads all keys of its partition.
+Up to some five million entities of a class, one page is enough for each partition.
+"""
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from itertools import accumulate
+from typing import Any, NamedTuple
+
+from quorate.core import RemoteError, Request, exception_parts, slices, timeout, unpack
+from quorate.registry.errors import SingletonError, StateUnavailable
+from quorate.registry.objects.durable import Durable
+from quorate.registry.objects.reminders import OWED, Reminder
+from quorate.registry.objects.stored_state import VERSION
+from quorate.registry.records.keys import (
+    OWNERS,
+    PARTITIONS,
+    STORED,
+    PartitionName,
+    encode_name,
+    entity_key,
+    partition_named,
+)
+from quorate.registry.records.singleton_records import decode_owner
+from quorate.registry.shards.by_key import state_in
+from quorate.registry.shards.lifecycle import MAY_SAVE
+from quorate.registry.shards.merges import waits_for
+from quorate.registry.shards.shard import Shard
+from quorate.registry.shards.site import Site
+from quorate.registry.states.owned import LOAD_S, reminders_of
+from quorate.registry.states.records import Stored
+
+SERVICE = "quorate.entities"
+ANSWER_S = 60.0  # after which a node stops working on the question of another one
+PAGE_KEYS, PAGE_BYTES = 5000, 1024 * 1024
+AT_ONCE = 250  # records that one turn of the loop looks at, for each partition that is being read
+PART_BYTES = 32  # added to the size of each part that is shown, which also limits their number
+
+
+class KeyPage(NamedTuple):
+    """Encoded keys in order, or only their `number`. The next page has the keys `after` this one (b"": there is none).
+
+    With a `problem`, the state store could not be listed, so there may be other keys.
+    """
+
+    keys: Sequence[bytes]
+    number: int
+    running: int
+    after: bytes
+    problem: str
+
+
+class Look(NamedTuple):
+    """One entity, encoded. `fence` is 0 unless it runs. `parts` has names and values in turn, without those of the library."""
+
+    exists: bool
+    owner: str | None
+    fence: int
+    checkpoint: bytes | None
+    parts: Sequence[bytes]
+    omitted: int
+    version: int
+    reminders: Sequence[Sequence[Any]]  # name, method, due, every_s, tries
+    problem: str
+
+
+class Lowest:
+    """Keeps the lowest keys that begin with `prefix` and follow `after`, each once, in bounded memory."""
+
+    def __init__(self, prefix: bytes, after: bytes) -> None:
+        self._prefix = prefix
+        self._after = after
+        self._keys: set[bytes] = set()
+        self.last = b""  # the highest key that is kept, once others were dropped
+
+    def add(self, keys: Iterable[bytes]) -> None:
+        prefix, after, last = self._prefix, self._after, self.last
+        self._keys.update(
+            [key for key in keys if key > after and key.startswith(prefix) and (not last or key <= last)]
+        )
+        if len(self._keys) > 2 * PAGE_KEYS:
+            self.page()
+
+    def page(self) -> list[bytes]:
+        keys = sorted(self._keys)
+        room = bisect_right(list(accumulate(map(len, keys[:PAGE_KEYS]))), PAGE_BYTES)
+        if room < len(keys):
+            del keys[room:]
+            self._keys, self.last = set(keys), keys[-1]
+        return keys
+
+
+class Catalog:
+    """Answers this node and others. `shards` are those that run here."""
+
+    def __init__(self, site: Site, shards: Mapping[bytes, Shard]) -> None:
+        self.site = site
+        self._shards = shards
+        self._stores = site.stores
+        self._questions: dict[str, Callable[..., Awaitable[Sequence[Any]]]] = {
+            "partitions": self._partitions,
+            "keys": self._keys,
+            "look": self._look,
+        }
+
+    def open(self) -> None:
+        self.site.kernel.services[SERVICE] = self._serve
+
+    def close(self) -> None:
+        self.site.kernel.services.pop(SERVICE, None)
+
+    async def answer(self, question: str, *args: object) -> Sequence[Any]:
+        """Raises whatever the stores raise, and `SingletonError` while the partition moves. Then the caller should ask again."""
+        return await self._questions[question](*args)
+
+    def _serve(self, request: Request) -> None:
+        async def reply() -> None:
+            try:
+                async with timeout(self.site.clock, ANSWER_S):
+                    request.reply(list(await self.answer(*request.args)))
+            except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+                request.fail(RemoteError(*exception_parts(error)))
+
+        self.site.task(reply())
+
+    # The questions. With `anyway`, a node answers from the stores although another one is the owner.
+
+    async def _partitions(self, kind: str, known: Sequence[int]) -> list[int]:
+        """The partitions besides the `known` ones that an earlier cluster has left in this node's database."""
+        if self._stores.tenancy is None or not self._may_be_durable(kind):
+            return []
+        database, skipped = self._stores.tenancy.database, set(known)
+        names = {encode_name(PartitionName(kind, n)): n for n in range(PARTITIONS) if n not in skipped}
+        return [names[name] for name in await database.known(list(names))]
+
+    async def _keys(self, name: bytes, prefix: bytes, after: bytes, counts: bool, anyway: bool) -> KeyPage:
+        """An entity may start, save and stop meanwhile. So this looks at those that run both first and last."""
+        shard, found = await self._own_shard(name, anyway=anyway), Lowest(prefix, after)
+
+        async def add_states() -> None:
+            async for some in self._stores.states.key_pages(name):
+                found.add(some)
+
+        await self._add_running(shard, found)
+        async for some in slices(await self._reminders(name), AT_ONCE):
+            found.add([unpack(part)[0] for part in some])
+        await self._add_checkpoints(name, found)
+        problem = await self._read_states(name, shard, add_states)
+        await self._add_running(shard, found)
+        keys = found.page()
+        running = 0 if shard is None else sum(_fence_of(shard, key) > 0 for key in shard.active.keys() & keys)
+        return KeyPage([] if counts else keys, len(keys), running, found.last, problem)
+
+    async def _look(self, name: bytes, key: bytes, limit_bytes: int, anyway: bool) -> Look:
+        shard = await self._own_shard(name, anyway=anyway)
+        parts: dict[bytes, bytes] = {}
+
+        async def load() -> None:
+            nonlocal parts
+            parts = await self._stores.states.load(name, key)
+
+        checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
+        problem = await self._read_states(name, shard, load)
+        reminders: list[list[Any]] = []
+        async for some in slices((await self._reminders(name)).items(), AT_ONCE):
+            for part, data in some:
+                of, called = unpack(part)
+                if of == key:
+                    one = Reminder(key, called, *unpack(data)[:7])
+                    reminders.append([called.removesuffix(OWED), one.method, one.due, one.every_s, one.tries])
+        fence = 0 if shard is None else _fence_of(shard, key)
+        exists = bool(fence or checkpoint or parts or reminders)
+        shown, omitted = await _users_parts(parts, limit_bytes)
+        if checkpoint is not None and len(checkpoint) > limit_bytes:
+            checkpoint, omitted = None, omitted + 1
+        owner, version = None if shard is None else self.site.node.name, int(parts.get(VERSION, 0))
+        return Look(exists, owner, fence, checkpoint, shown, omitted, version, reminders, problem)
+
+    # The sources
+
+    async def _own_shard(self, name: bytes, *, anyway: bool) -> Shard | None:
+        """The partition, if it runs here. Raises `SingletonError` if another node has to answer, or this one later."""
+        site, shard = self.site, self._shards.get(name)
+        if shard is not None and shard.begun and not shard.over and shard.lease.valid():
+            return shard
+        owner = await site.store.get(OWNERS + name)
+        if owner is not None and not anyway:
+            raise SingletonError(
+                f"the partition is starting or stopping on {decode_owner(site.codec, owner).node}"
+            )
+        return None
+
+    async def _add_running(self, shard: Shard | None, found: Lowest) -> None:
+        if shard is not None:
+            async for some in slices(list(shard.active), AT_ONCE):
+                found.add([key for key in some if _fence_of(shard, key)])
+
+    async def _reminders(self, name: bytes) -> dict[bytes, bytes]:
+        stores = self._stores
+        return await stores.reminders.load(reminders_of(name), b"") if stores.has_reminders(name) else {}
+
+    async def _add_checkpoints(self, name: bytes, found: Lowest) -> None:
+        head, after = entity_key(name, b""), b""
+        while True:
+            items = await self.site.store.page(head, after, AT_ONCE)
+            found.add([waits_for(one, head) or one.key[len(head) :] for one in items if state_in(one)])
+            if len(items) < AT_ONCE:
+                return
+            after = items[-1].key
+            await asyncio.sleep(0)
+
+    async def _read_states(
+        self, name: bytes, shard: Shard | None, read: Callable[[], Awaitable[None]]
+    ) -> str:
+        """Await `read()` if the partition may have stored states. Returns why they cannot be read, or ""."""
+        states, stored = self._stores.states, Stored.decode(self.site.store.peek(STORED + name).value)
+        inherited = self._stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
+        if not stored.store and not inherited:
+            return ""
+        if stored.store not in ("", states.name):
+            return (
+                f"the states are in {stored.store}, but {self.site.node.name} uses {states.name}. Start a node that exports "
+                "the class, with the right `states`"
+            )
+
+        async def attempt() -> str:
+            if await states.fence(name) is None:
+                lost = f"the state store ({states.name}) has lost the states. To go on, run `quorate accept-states`"
+                return lost if stored.store and not stored.only_read else ""
+            try:
+                await read()
+            except StateUnavailable as error:
+                return str(error)
+            return ""
+
+        # An owner makes one call at a time to its state store.
+        return await (attempt() if shard is None else shard.stored().run(attempt, patience_s=LOAD_S).result())
+
+    def _may_be_durable(self, kind: str) -> bool:
+        found = self.site.runnable(kind)
+        return found is None or issubclass(found, Durable)
+
+
+def _fence_of(shard: Shard, key: bytes) -> int:
+    """The fence of an entity that runs, or 0."""
+    one = shard.active.get(key)
+    return one.fence if one is not None and one.stage in MAY_SAVE else 0
+
+
+async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int]:
+    """The names and values of the parts that fit, and the number of the others."""
+    shown: list[bytes] = []
+    omitted = 0
+    async for some in slices(parts.items(), 10 * AT_ONCE):
+        for part, value in some:
+            if part.startswith(b"\0"):
+                continue
+            if (size_bytes := len(part) + len(value) + PART_BYTES) <= room_bytes:
+                shown += part, value
+                room_bytes -= size_bytes
+            else:
+                omitted += 1
+    return shown, omitted

@@ -1,0 +1,227 @@
+"""`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import aclosing
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+
+from quorate.core import ConfigError, DecodeError, NotCallable, method_name
+from quorate.registry.errors import NotASingleton, SingletonError
+from quorate.registry.objects.singleton import Singleton
+from quorate.registry.records.keys import (
+    decode_name,
+    encode_name,
+    encode_prefix,
+    entities_partition,
+    entity_key,
+    partition_of,
+)
+from quorate.registry.routing.messages import DELETE, ENTITY
+from quorate.registry.routing.router import Router
+
+from .catalog import AT_ONCE, Catalog
+from .contents import plain_state, typed_state
+from .coverage import PATIENCE_S, Coverage
+
+S = TypeVar("S", bound=Singleton[Any])
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+P = ParamSpec("P")
+
+CONCURRENCY = 32
+SHOWN_BYTES = 4 * 1024 * 1024  # of a state
+
+
+@dataclass(frozen=True, slots=True)
+class EntityResult(Generic[R_co]):
+    """The outcome of one call of `Entities.each`: the entity's key, and the `error` of the call, or None."""
+
+    key: Any
+    error: Exception | None
+    _value: object = None
+
+    @property
+    def value(self) -> R_co:
+        """What the method has returned. Raises `error` if the call has failed."""
+        if self.error is not None:
+            raise self.error
+        return cast("R_co", self._value)
+
+    def __repr__(self) -> str:
+        outcome = f"value={self._value!r}" if self.error is None else f"error={self.error!r}"
+        return f"EntityResult(key={self.key!r}, {outcome})"
+
+
+@dataclass(frozen=True, slots=True)
+class EntityInfo:
+    """One entity, as `Entities.show` has found it.
+
+    `owner` is the node that owns its partition, and `fence` is None unless it is `running`. `state` is the last one that was saved, under
+    the `state_version` in `version`: the checkpoint, or a dict with the values and tables of a `Durable`. Beyond 4 MiB, `omitted` counts
+    the values and rows that are left out. If this node cannot decode the state, `error` says why, and `state` has only values that JSON has.
+    `reminders` has the next time of each one, by name.
+    """
+
+    key: Any
+    partition: int
+    owner: str | None
+    running: bool
+    fence: int | None
+    state: Any
+    version: int
+    reminders: dict[str, datetime]
+    omitted: int = 0
+    error: str | None = None
+
+
+class Entities(Generic[S]):
+    """All entities of one class in the cluster: those that run, and those with a saved state or a reminder.
+
+        chats = node.entities(Chat)
+        async for key in chats.keys(prefix="user-"):
+            print(key, await chats.show(key))
+
+    * Only `each` starts entities. This node need not export the class.
+    * A listing is no snapshot. It has each entity once that exists from its beginning to its end, in no particular order.
+    * If a partition has not answered for `timeout_s` seconds, a listing goes on with the others, and raises `IncompleteListing` at its end.
+      Without a quorum, it raises `NoQuorum`.
+    """
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        router: Router,
+        identity: Callable[[], str],
+        concurrency: int = CONCURRENCY,
+        timeout_s: float = PATIENCE_S,
+    ) -> None:
+        if type(concurrency) is not int or concurrency < 1:
+            raise ConfigError(f"concurrency must be an int from 1 on, not {concurrency!r:.100}")
+        if not isinstance(timeout_s, int | float) or not 0 < timeout_s < float("inf"):
+            raise ConfigError(f"timeout_s must be a number of seconds above 0, not {timeout_s!r:.100}")
+        self._catalog = catalog
+        self._site = catalog.site
+        self._router = router
+        self._identity = identity
+        self._concurrency = concurrency
+        self._timeout_s = timeout_s
+
+    def __repr__(self) -> str:
+        return f"Entities({self._identity()})"
+
+    def _coverage(self) -> Coverage:
+        return Coverage(self._catalog, self._identity(), self._timeout_s)
+
+    async def keys(self, prefix: str = "") -> AsyncGenerator[Any, None]:
+        """Iterate over the keys, which are fetched in pages. With a `prefix`, only over the `str` keys that begin with it."""
+        encoded, coverage, found = encode_prefix(prefix), self._coverage(), 0
+        async with aclosing(coverage.pages(await coverage.partitions(), encoded)) as pages:
+            async for _, page in pages:
+                for key in page.keys:
+                    yield decode_name(key)
+                    found += 1
+                    if found % AT_ONCE == 0:
+                        await asyncio.sleep(0)
+        coverage.require_complete(found)
+
+    async def count(self, prefix: str = "") -> int:
+        """The number of `keys`. The owners read all keys for it, but do not send them."""
+        encoded, coverage = encode_prefix(prefix), self._coverage()
+        count, _ = await coverage.count(await coverage.partitions(), encoded)
+        coverage.require_complete(count)
+        return count
+
+    async def show(self, key: object) -> EntityInfo | None:
+        """Describe one entity without starting it, or return None if there is none. Raises `IncompleteListing`."""
+        coverage, encoded = self._coverage(), encode_name(key)
+        entity_key(entities_partition(coverage.kind, encoded), encoded)  # raises `TooLarge`
+        look = await coverage.look(encoded, SHOWN_BYTES)
+        if look is None:
+            return None
+        self._site.runnable(coverage.kind)  # exports the types of its state
+        try:
+            (state, version), why = await typed_state(look, self._site.codec), None
+        except (DecodeError, TypeError) as error:
+            (state, version), why = await plain_state(look), str(error)
+        reminders = {name: datetime.fromtimestamp(due, UTC) for name, _, due, *_ in look.reminders}
+        number, fence = partition_of(coverage.kind, encoded).number, look.fence or None
+        return EntityInfo(
+            key, number, look.owner, fence is not None, fence, state, version, reminders, look.omitted, why
+        )
+
+    async def delete(self, key: object) -> bool:
+        """Delete the state and the reminders of an entity, and stop it. Returns False if there was no such entity.
+
+        The deletion takes its turn among the entity's messages, as a call of `retire` would. An entity that does not run is not started, so
+        its state need not be readable. A later message starts a new entity, with a higher fence.
+
+        Raises `NotASingleton` if no running node exports the class, and the errors of a call. If their outcome is unknown, a part may
+        be left: delete it again.
+        """
+        site, kind, encoded = self._site, self._identity(), encode_name(key)
+        entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
+        if site.directory.up_to_date and not site.directory.is_exported(kind):
+            raise NotASingleton(f"no running node exports {kind}, so nothing was deleted")
+        pid = self._router.entity(name, encoded).pid
+        try:  # not `Ref.call`, whose direct way would start the entity
+            return bool(await site.kernel.ask(pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
+        except NotCallable as error:
+            raise SingletonError(
+                f"the owner of {key!r:.100} runs an earlier release, which cannot delete entities; nothing was deleted"
+            ) from error
+
+    @overload
+    def each(
+        self,
+        method: Callable[Concatenate[S, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> AsyncGenerator[EntityResult[R], None]: ...
+    @overload
+    def each(
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[EntityResult[R], None]: ...
+    async def each(
+        self, method: Callable[Concatenate[S, P], Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[EntityResult[Any], None]:
+        """Call a method of each entity, and iterate over the outcomes as they arrive. That starts the entities that do not run.
+
+            async for one in node.entities(Chat).each(Chat.length):
+                print(one.key, one.error or one.value)
+
+        At most `concurrency` calls are in progress, each for at most `timeout_s` seconds. Calls begin only while the caller iterates.
+        """
+        method_name(method)  # raises `TypeError`
+        coverage, loop, found = self._coverage(), self._site.kernel.loop, 0
+        calls: dict[asyncio.Task[EntityResult[Any]], None] = {}
+        ended: asyncio.Queue[asyncio.Task[EntityResult[Any]]] = asyncio.Queue()
+
+        async def call(key: bytes) -> EntityResult[Any]:
+            ref = self._router.entity(entities_partition(coverage.kind, key), key).within(self._timeout_s)
+            try:
+                return EntityResult(decode_name(key), None, await ref.call(method, *args, **kwargs))
+            except Exception as error:  # noqa: BLE001 -- whatever the method raises for its caller
+                return EntityResult(decode_name(key), error)
+
+        async def next_result() -> EntityResult[Any]:
+            del calls[task := await ended.get()]
+            return task.result()
+
+        try:
+            async with aclosing(coverage.pages(await coverage.partitions(), b"")) as pages:
+                async for _, page in pages:
+                    for key in page.keys:
+                        if len(calls) >= self._concurrency:
+                            yield await next_result()
+                        calls[task := loop.create_task(call(key))] = None
+                        task.add_done_callback(ended.put_nowait)
+                        found += 1
+            while calls:
+                yield await next_result()
+        finally:
+            for task in calls:
+                task.cancel()
+        coverage.require_complete(found)

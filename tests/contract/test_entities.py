@@ -1,0 +1,314 @@
+"""All entities of a class can be listed, counted, shown, called and deleted, from a node that does not export the class."""
+
+import asyncio
+import enum
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from uuid import UUID
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+from tests.registry.states.support import Database
+
+from . import stage as stages
+from .probes import DurableProbe, Probe, Reconciles
+from .stage import CLIENT, FIRST, SECOND, staged, subject_of
+
+KEYS = ["user-1", "user-2", "7", 7, ("a", 1), UUID(int=5), ""]
+
+
+class Chat(quorate.Durable, name="chat"):
+    idle_after_s = 20.0
+    state_version = 3
+    starts = in_progress = most = 0
+
+    def take_over(self, state):
+        Chat.starts += 1
+
+    def say(self, text):
+        self.state["lines"][len(self.state["lines"])] = text
+        self.state["last"] = text
+
+    def forget(self):
+        del self.state["lines"], self.state["last"]
+
+    async def save(self, text):
+        await self.checkpoint(text)
+
+    async def remind(self):
+        await self.set_reminder(self.say, "late", after_s=1000, name="later")
+
+    @quorate.raises(KeyError)
+    async def length(self, wait_s=0.0):
+        Chat.in_progress += 1
+        Chat.most = max(Chat.most, Chat.in_progress)
+        await asyncio.sleep(wait_s)
+        Chat.in_progress -= 1
+        if self.name == 13:
+            raise KeyError("unlucky")
+        return len(self.state["lines"])
+
+
+class Listing(Database):
+    async def entity_keys(self, owner):
+        await self._reach()
+        return [key for (of, key), parts in self.parts.items() if of == owner and parts]
+
+
+async def deploy(sim, *kinds, states=None):
+    """n1 is a client, with neither the classes nor the database."""
+    for short in sim.names:
+        if sim.running(short):
+            await sim.stop(short)
+        worker = short != "n1"
+        sim.configure(short, exports=kinds * worker, states=states if worker or states == "voters" else None)
+        sim.restart(short)
+    for short in sim.names:
+        await sim.up(short)
+        await sim.start(short, sim.node(short).ready())
+    await sim.run_for(2)
+
+
+@asynccontextmanager
+async def cluster(*kinds, states=None):
+    Chat.starts = Chat.most = 0
+    store = "raft" if states == "voters" else stages.STORE
+    async with Simulation(seed=1, nodes=3, members=2, store=store, start=False) as sim:
+        await deploy(sim, *kinds, states=states)
+        yield sim
+
+
+def on_client(story, *kinds, states=None):
+    async def main():
+        async with cluster(*kinds, states=states) as sim:
+            await sim.start("n1", story(sim, sim.node("n1")))
+
+    simulate(main)
+
+
+async def listed(entities, prefix=""):
+    return sorted([key async for key in entities.keys(prefix)], key=repr)
+
+
+@pytest.mark.parametrize("states", [None, "voters", Listing])
+def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
+    async def story(sim, node):
+        chats = node.entities(Chat)
+        assert (await listed(chats), await chats.count(), await chats.show("user-1")) == ([], 0, None)
+        for key in KEYS:
+            await node.entity(Chat, key).call(Chat.say, "hello")
+        await node.entity(Chat, "checkpoint").call(Chat.save, "x")
+        await node.entity(Chat, "reminder").call(Chat.remind)
+        await node.entity(Chat, "user-1").call(Chat.remind)
+        await node.entity(Chat, "only runs").call(Chat.length)
+        stored, partitions = [*KEYS, "checkpoint", "reminder"], len(node.singletons.partitions())
+        assert await listed(chats) == sorted([*stored, "only runs"], key=repr)
+        running = await chats.show("user-1")
+        assert running.running
+        assert running.fence >= node.singletons.status_of(node.singletons.partition_of(Chat, "user-1")).fence
+
+        await asyncio.sleep(45)
+        starts = Chat.starts
+        assert await listed(chats) == sorted(stored, key=repr)
+        assert (await chats.count(), await chats.count("user-")) == (len(stored), 2)
+        assert await listed(chats, "user-") == ["user-1", "user-2"]
+        idle = await chats.show("user-1")
+        assert (idle.running, idle.fence, idle.owner, idle.version) == (False, None, running.owner, 3)
+        assert (idle.state, list(idle.reminders)) == ({"last": "hello", "lines": {0: "hello"}}, ["later"])
+        assert (await chats.show("checkpoint")).state == "x"
+        for key in stored:
+            assert (await chats.delete(key), await chats.delete(key)) == (True, False)
+        assert await listed(chats) == []
+        assert (Chat.starts, len(node.singletons.partitions())) == (starts, partitions)
+
+    on_client(story, Chat, states=states() if callable(states) else states)
+
+
+def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
+    monkeypatch.setattr("quorate.registry.entities.catalog.PAGE_KEYS", 2)
+    monkeypatch.setattr("quorate.registry.entities.catalog.AT_ONCE", 2)
+    monkeypatch.setattr("quorate.registry.states.coordination.KEYS_AT_ONCE", 3)
+
+    async def story(sim, node):
+        keys = [key for key in range(15_000) if node.singletons.partition_of(Chat, key).number == 5]
+        for index, key in enumerate(keys):
+            await node.entity(Chat, key).call(Chat.say if index % 2 else Chat.save, "hello")
+        await asyncio.sleep(45)
+        assert len(keys) > 8
+        assert await listed(node.entities(Chat)) == sorted(keys, key=repr)
+        assert await node.entities(Chat).count() == len(keys)
+        texts, after = [], b""
+        while after or not texts:
+            page = await node.admin.run("entity_keys", ["chat", "", after, 3])
+            texts, after = texts + page["keys"], page["after"]
+        assert sorted(texts) == sorted(map(str, keys))
+
+    on_client(story, Chat)
+
+
+def test_each_gives_all_results_and_errors_with_bounded_concurrency():
+    async def story(sim, node):
+        await asyncio.gather(*(node.entity(Chat, key).call(Chat.say, "hello") for key in range(20)))
+        found = {one.key: one async for one in node.entities(Chat, concurrency=3).each(Chat.length, wait_s=1)}
+        with pytest.raises(KeyError, match="unlucky"):
+            _ = found.pop(13).value
+        assert {key: one.value for key, one in found.items()} == {key: 1 for key in range(20) if key != 13}
+        assert Chat.most == 3
+        with pytest.raises(quorate.ConfigError, match="concurrency"):
+            node.entities(Chat, concurrency=0)
+
+    on_client(story, Chat)
+
+
+def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answer():
+    database = Listing()
+
+    async def story(sim, node):
+        chats, keys = node.entities(Chat), list(range(10))
+        await asyncio.gather(*(node.entity(Chat, key).call(Chat.say, "hello") for key in keys))
+        sim.crash("n2")
+        assert await listed(chats) == keys
+        database.down = True
+        with pytest.raises(quorate.IncompleteListing, match="the database is down") as raised:
+            await chats.count()
+        assert {*raised.value.missing} == {node.singletons.partition_of(Chat, key).number for key in keys}
+        for incomplete in (listed(chats), chats.show(1), anext(chats.each(Chat.length))):
+            with pytest.raises(quorate.IncompleteListing):
+                await incomplete
+
+    on_client(story, Chat, states=database)
+
+
+def test_stored_entities_are_listed_while_no_node_exports_their_class():
+    async def main():
+        async with cluster(Chat) as sim:
+            await sim.start("n1", sim.node("n1").entity(Chat, 1).call(Chat.say, "hello"))
+            await deploy(sim)
+            chats = sim.node("n1").entities(Chat)
+            assert await sim.start("n1", listed(chats)) == [1]
+            assert (await sim.start("n1", chats.show(1))).state["last"] == "hello"
+            with pytest.raises(quorate.NotASingleton, match="no running node exports chat"):
+                await sim.start("n1", chats.delete(1))
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("runs", [True, False])
+def test_a_deletion_takes_its_turn_among_the_messages(runs):
+    async def story(sim, node):
+        chats, chat = node.entities(Chat), node.entity(Chat, "x")
+        await chat.call(Chat.remind)
+        await chat.call(Chat.say, "old")
+        before = await chats.show("x")
+        if runs:
+            chat.cast(Chat.length, 1.0)
+            chat.cast(Chat.say, "before")
+        else:
+            await asyncio.sleep(45)
+        assert await asyncio.gather(chats.delete("x"), chat.call(Chat.say, "after")) == [True, None]
+        after = await chats.show("x")
+        assert (after.state["lines"], after.reminders) == ({0: "after"}, {})
+        assert after.fence > before.fence
+
+    on_client(story, Chat)
+
+
+@pytest.mark.parametrize("trouble", ["move", "crash"])
+def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(trouble):
+    database = Listing()
+
+    async def story(sim, node):
+        chats = node.entities(Chat, timeout_s=30)
+        await node.entity(Chat, "x").call(Chat.say, "old")
+        await asyncio.sleep(45)
+        owner, database.down = sim.short((await chats.show("x")).owner), True
+        deleting = asyncio.ensure_future(chats.delete("x"))
+        await asyncio.sleep(0.5)
+        if trouble == "move":
+            sim.node(owner).singletons.draining = True
+        else:
+            sim.crash(owner)
+        await asyncio.sleep(2)
+        database.down = False
+        if trouble == "crash":
+            with pytest.raises(quorate.CallError) as raised:
+                await deleting
+            assert raised.value.outcome == "unknown"
+            deleting = chats.delete("x")
+        assert await deleting
+        assert await node.entity(Chat, "x").call(Chat.length) == 0
+        assert sim.short((await chats.show("x")).owner) != owner
+
+    on_client(story, Chat, states=database)
+
+
+def release(base, *plans):
+    plan = enum.Enum("Plan", plans, module="shop", qualname="Plan")
+
+    @dataclass(frozen=True)
+    class Order:
+        plan: object
+
+    class Customer(base, name="customer"):
+        state_types = (plan, Order)
+
+        def take_over(self, state):
+            self.order = self.state.get("order") if base is quorate.Durable else state
+
+        async def choose(self, name):
+            if base is quorate.Durable:
+                self.state["order"] = Order(plan[name])
+            else:
+                await self.checkpoint({"order": Order(plan[name])})
+
+        def is_new(self):
+            return self.order is None
+
+    return Customer
+
+
+@pytest.mark.parametrize("base", [quorate.Singleton, quorate.Durable])
+def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
+    old, new = release(base, "PAID", "TRIAL"), release(base, "PAID")
+
+    async def story(node):
+        customers, bob = node.entities(new), node.entity(new, "bob")
+        shown = await customers.show("bob")
+        assert "lacks 'TRIAL'" in shown.error
+        assert shown.state["order"]["plan"] == "shop.Plan.TRIAL"
+        steps = bob.call(new.is_new), customers.delete("bob"), bob.call(new.is_new)
+        refused, *rest = await asyncio.gather(*steps, return_exceptions=True)
+        assert (type(refused), rest) == (quorate.DoesNotStart, [True, True])
+
+    async def main():
+        async with cluster(old) as sim:
+            await sim.start("n1", sim.node("n1").entity(old, "bob").call(old.choose, "TRIAL"))
+            await deploy(sim, new)
+            await sim.start("n2", story(sim.node("n2")))
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("runs", [True, False])
+def test_a_parked_state_does_not_bring_a_deleted_entity_back(runs):
+    async def main():
+        async with staged([subject_of("entity", one) for one in (Probe, Reconciles, DurableProbe)]) as stage:
+            sim, node = stage.sim, stage.sim.node(CLIENT)
+            await stage.tell("save", "saved")
+            await stage.tell("note", "parked")
+            sim.isolate(FIRST)
+            await stage.until_on(SECOND)
+            if runs:
+                await stage.tell("read")
+            for one in stage.subjects:
+                assert await sim.start(CLIENT, node.entities(one.cls, timeout_s=60).delete(one.key))
+            sim.heal()
+            await sim.run_for(30)
+            for one in stage.subjects:
+                assert await sim.start(CLIENT, node.entities(one.cls).count()) == 0
+            assert await stage.ask("read") == stage.all_are([])
+            assert not any(stage.world.offered.values())
+
+    simulate(main)
