@@ -121,11 +121,12 @@ class EntityOperations:
             "key": text_of_key(key),
             "partition": partition_of(coverage.kind, key).number,
             "owner": look.owner,
-            "running": look.fence > 0,
+            "running": look.fence > 0 or (None if coverage.missing else False),
             "fence": look.fence or None,
             "state": state,
             "version": version,
             "omitted": look.omitted,
+            "missing": _by_reason(coverage.missing),
             "reminders": [dict(zip(fields, one, strict=False)) for one in sorted(look.reminders, key=_due)],
         }
 

@@ -144,7 +144,7 @@ class Catalog:
         shard, found = await self._own_shard(name, anyway=anyway), Lowest(prefix, after)
 
         async def add_states() -> None:
-            async for some in self._stores.states.key_pages(name):
+            async for some in self._stores.key_pages(name):
                 found.add(some)
 
         await self._add_running(shard, found)
@@ -179,8 +179,18 @@ class Catalog:
         shown, omitted = await _users_parts(parts, limit_bytes)
         if checkpoint is not None and len(checkpoint) > limit_bytes:
             checkpoint, omitted = None, omitted + 1
-        owner, version = None if shard is None else self.site.node.name, int(parts.get(VERSION, 0))
-        return Look(exists, owner, fence, checkpoint, shown, omitted, version, reminders, problem)
+        owner, version = self.site.directory.owners.get(name), int(parts.get(VERSION, 0))
+        return Look(
+            exists,
+            owner.node if owner else None,
+            fence,
+            checkpoint,
+            shown,
+            omitted,
+            version,
+            reminders,
+            problem,
+        )
 
     # The sources
 

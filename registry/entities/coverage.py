@@ -113,30 +113,36 @@ class Coverage:
         return count, running
 
     async def look(self, key: bytes, limit_bytes: int) -> Look | None:
-        """One entity, or None if there is none. Raises `IncompleteListing`."""
+        """One entity, or None if there is none. Its partition may be `missing`. Raises `IncompleteListing` if nothing is found then."""
         number = partition_of(self.kind, key).number
-        name = self._name(number)
-        reply = await self._ask(name, "look", name, key, limit_bytes, False)
-        look = reply if isinstance(reply, str) else Look(*reply[: len(Look._fields)])
-        if isinstance(look, str) or look.problem:
-            raise IncompleteListing(self.kind, {number: look if isinstance(look, str) else look.problem}, 0)
-        return look if look.exists else None
+        reply = await self._ask_partition(number, "look", key, limit_bytes)
+        look = None if reply is None else Look(*reply[: len(Look._fields)])
+        if look is not None and look.problem:
+            self.missing.setdefault(number, look.problem)
+        if look is not None and look.exists:
+            return look
+        self.require_complete(0)
+        return None
 
     async def _page(self, number: int, prefix: bytes, after: bytes, counts: bool) -> KeyPage:
-        name = self._name(number)
-        question = ("keys", name, prefix, after, counts)
-        reply = await self._ask(name, *question, False)
-        if isinstance(reply, str):
-            self.missing[number], reply = reply, NOTHING
-            if (own := self._site.node.name) not in self._given_up:
-                try:
-                    reply = await self._call(own, *question, True)
-                except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-                    self._given_up[own] = _why(own, error)
-        page = KeyPage(*reply[: len(KeyPage._fields)])
+        reply = await self._ask_partition(number, "keys", prefix, after, counts)
+        page = NOTHING if reply is None else KeyPage(*reply[: len(KeyPage._fields)])
         if page.problem:
             self.missing.setdefault(number, page.problem)
         return page
+
+    async def _ask_partition(self, number: int, question: str, *args: object) -> Sequence[Any] | None:
+        """The answer of the owner. Without it, the partition is `missing`, and this returns what the stores have, if they answer."""
+        name, own = self._name(number), self._site.node.name
+        reply = await self._ask(name, question, name, *args, False)
+        if not isinstance(reply, str):
+            return reply
+        self.missing[number] = reply
+        try:
+            return None if own in self._given_up else await self._call(own, question, name, *args, True)
+        except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+            self._given_up[own] = _why(own, error)
+            return None
 
     async def _ask(self, name: bytes | None, *question: object) -> Sequence[Any] | str:
         """The answer of the owner of a partition, or of any suitable node (None). If there is none, returns why."""

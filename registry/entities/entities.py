@@ -140,6 +140,7 @@ class Entities(Generic[S]):
         look = await coverage.look(encoded, SHOWN_BYTES)
         if look is None:
             return None
+        coverage.require_complete(1)
         self._site.runnable(coverage.kind)  # exports the types of its state
         try:
             (state, version), why = await typed_state(look, self._site.codec), None

@@ -5,7 +5,8 @@ The built-in databases check for that in the transaction of each read and write.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from typing import Any
 
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
@@ -14,6 +15,8 @@ from .port import KEYS_AT_ONCE, Changes, Fence, StateStore, stale
 
 LOWEST = Fence(0, 0, 0)
 FENCES_AT_ONCE = 32  # that are read concurrently
+
+EntityKeys = Callable[[bytes], Awaitable[Iterable[bytes]]]
 
 
 class CheckedStore(ABC):
@@ -73,6 +76,8 @@ class Adapted(CheckedStore):
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self.name = store.name
+        method: Any = getattr(store, "entity_keys", None)
+        self.entity_keys: EntityKeys | None = method if callable(method) else None
 
     async def fence(self, owner: bytes) -> Fence | None:
         return await self._store.fence(owner)
@@ -85,13 +90,13 @@ class Adapted(CheckedStore):
         return await self.fence(owner), parts
 
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
-        entity_keys = getattr(self._store, "entity_keys", None)
-        if entity_keys is None:
+        if self.entity_keys is None:
             raise StateUnavailable(
-                f"the state store ({self.name}) cannot list its keys. Add this method to {type(self._store).__qualname__}: "
-                "`async def entity_keys(self, owner: bytes) -> Iterable[bytes]`, which returns the keys that have any part"
+                f"the state store ({self.name}) cannot list its keys, and the cluster has no record of them. Add this method to "
+                f"{type(self._store).__qualname__}: `async def entity_keys(self, owner: bytes) -> Iterable[bytes]`, which returns "
+                "the keys that have any part"
             )
-        async for some in slices(await entity_keys(owner), KEYS_AT_ONCE):
+        async for some in slices(await self.entity_keys(owner), KEYS_AT_ONCE):
             yield list(map(bytes, some))
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:

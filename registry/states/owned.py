@@ -15,7 +15,7 @@ The coordination store gets the fence of a recent write, so that the next owner 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
@@ -24,11 +24,12 @@ from typing import Any, Generic, Literal, Protocol, TypeVar
 from quorate.consensus import Compare, Get, Op, Put, Store, StoreError, TxnResult, present, unchanged
 from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
-from quorate.registry.records.keys import IN_USE, STORED, decode_name
+from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .checked import Adapted, CheckedStore
 from .coordination import CoordinationStates
+from .key_index import KeyIndex, indexed_keys
 from .port import Changes, Erasure, Fence, StateStore
 from .records import Stored, fence_in
 from .tenancy import Tenancy
@@ -86,6 +87,20 @@ class Stores:
             self.states = database = states if isinstance(states, CheckedStore) else Adapted(states)
             self.tenancy = Tenancy(database, store, clock, task)
         self._report_at = -inf
+
+    def needs_index(self, name: bytes) -> bool:
+        """Whether this is a partition of entities, and its state store cannot list them."""
+        unable = isinstance(self.states, Adapted) and self.states.entity_keys is None
+        return unable and is_partition(name) and not holds_singletons(name)
+
+    async def key_pages(self, name: bytes) -> AsyncIterator[Sequence[bytes]]:
+        """See `CheckedStore.key_pages`."""
+        keys = await indexed_keys(self.store, self.states, name) if self.needs_index(name) else None
+        if keys is not None:
+            yield keys
+            return
+        async for some in self.states.key_pages(name):
+            yield some
 
     def has_reminders(self, name: bytes) -> bool:
         """For a new owner: whether an earlier one may have set any. It would have raised the fence before."""
@@ -149,6 +164,9 @@ class Owned:
         self._writes = 0
         self._record = stores.store.peek(STORED + self.name).value
         self._in_use = stores.store.peek(IN_USE + self.name).value
+        self._index: KeyIndex | None = None
+        if stores.needs_index(self.name):
+            self._index = KeyIndex(stores.store, stores.states, self.name, lease.txn)
         self._claims = 0
         self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
         self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
@@ -199,6 +217,8 @@ class Owned:
                 "a state store was accepted after this state had been loaded, so nothing was stored"
             )
         fence = self._fence(since.era)
+        if self._index is not None:
+            await self._index.before_write(key, changes, since, fence)
         if stores.tenancy is None:
             await stores.states.save(self.name, key, fence, changes)
         else:
@@ -276,7 +296,10 @@ class Owned:
             # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its
             # era must not be ahead of that store.
             await self._write_record(replace(stored, era=era) if first else stored)
-        await states.save(self.name, b"", fence := self._fence(era), {})
+        fence = self._fence(era)
+        if self._index is not None:
+            await self._index.before_claim(last, fence)
+        await states.save(self.name, b"", fence, {})
         if first or era > stored.era:
             await self._write_record(Stored(era, states.name))
         self._claims, self._confirmed = self._claims + 1, fence

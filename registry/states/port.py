@@ -47,7 +47,8 @@ class StateStore(Protocol):
     A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.
 
-    For `Node.entities`, a store should also have this method. It returns the keys for which `load` would return any part, in any order:
+    A store may also have this method, which returns the keys for which `load` would return any part, in any order. Without it, the
+    coordination store records the keys of entities for `Node.entities`, within limits: see `docs/entities.md`.
 
         async def entity_keys(self, owner: bytes) -> Iterable[bytes]: ...
     """

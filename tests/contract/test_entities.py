@@ -31,9 +31,6 @@ class Chat(quorate.Durable, name="chat"):
         self.state["lines"][len(self.state["lines"])] = text
         self.state["last"] = text
 
-    def forget(self):
-        del self.state["lines"], self.state["last"]
-
     async def save(self, text):
         await self.checkpoint(text)
 
@@ -92,7 +89,7 @@ async def listed(entities, prefix=""):
     return sorted([key async for key in entities.keys(prefix)], key=repr)
 
 
-@pytest.mark.parametrize("states", [None, "voters", Listing])
+@pytest.mark.parametrize("states", [None, "voters", Listing, Database])
 def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     async def story(sim, node):
         chats = node.entities(Chat)
@@ -146,6 +143,53 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
         assert sorted(texts) == sorted(map(str, keys))
 
     on_client(story, Chat)
+
+
+def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_in_doubt():
+    database = Database()
+
+    async def story(sim, node):
+        chats = node.entities(Chat)
+        *keys, late = [key for key in range(5000) if node.singletons.partition_of(Chat, key).number == 5]
+        for key in [*keys, late]:
+            await node.entity(Chat, key).call(Chat.say, "hello")
+        assert await chats.delete(keys.pop(0))
+        assert await chats.delete(late)
+        await node.entity(Chat, late).call(Chat.length)
+        owner, database.down = sim.short((await chats.show(late)).owner), True
+        node.entity(Chat, late).cast(Chat.say, "never saved")
+        await asyncio.sleep(3)
+        sim.crash(owner)
+        database.down = False
+        assert await listed(chats) == sorted(keys, key=repr)
+        database.arrive()
+        assert await listed(chats) == sorted([*keys, late], key=repr)
+        assert await chats.delete(keys.pop())
+        assert await listed(chats) == sorted([*keys, late], key=repr)
+
+    on_client(story, Chat, states=database)
+
+
+@pytest.mark.parametrize("cause", ["written without a record", "too many keys"])
+def test_if_the_keys_of_such_a_store_are_not_known_the_error_names_the_method_to_add(cause, monkeypatch):
+    before, after = Listing(), Database()
+    after.fences, after.parts = before.fences, before.parts
+    if cause == "too many keys":
+        monkeypatch.setattr("quorate.registry.states.key_index.LIMIT_BYTES", 100)
+
+    async def main():
+        async with cluster(Chat, states=after) as sim:
+            key = "x" * 100 if cause == "too many keys" else "x"
+            for states in [after] if cause == "too many keys" else [before, after]:
+                await sim.start("n1", sim.node("n1").entity(Chat, key).call(Chat.say, "hello"))
+                await deploy(sim, Chat, states=states)
+                await sim.start("n1", sim.node("n1").entity(Chat, key).call(Chat.say, "hello"))
+            chats = sim.node("n1").entities(Chat)
+            with pytest.raises(quorate.IncompleteListing, match="async def entity_keys"):
+                await sim.start("n1", chats.count())
+            assert await sim.start("n1", chats.delete(key))
+
+    simulate(main)
 
 
 def test_each_gives_all_results_and_errors_with_bounded_concurrency():

@@ -420,3 +420,20 @@ def test_a_role_that_may_not_alter_the_tables_can_use_them(folder, stack, caplog
     )
     run(use(url.replace("test@", "app@")))
     assert "did not get a primary key: must be owner" in caplog.text
+
+
+@kinds
+def test_entities_that_the_release_has_stored_are_listed_shown_and_deleted(kind, folder, stack):
+    url = start(kind, folder, stack, released=True)
+
+    async def main():
+        async with running(url) as node:
+            entities = node.entities(Ledger)
+            assert {key async for key in entities.keys(prefix="")} == {"ada", 7}
+            assert (await entities.show(7)).state == {"accounts": AFTER}
+            [counted] = await node.admin.run("entity_classes", True)
+            assert (counted["class"], counted["count"], node.singletons.partitions()) == ("ledger", 2, [])
+            assert await entities.delete(7)
+            assert [(one.key, one.value) async for one in entities.each(Ledger.read)] == [("ada", AFTER)]
+
+    run(main())

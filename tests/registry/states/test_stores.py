@@ -1,11 +1,13 @@
 """All state stores do what the port says. Those with a server need `redis-server`, or `initdb` and `postgres`, on the path."""
 
 import asyncio
+import itertools
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+from typing import Any
 from uuid import uuid4
 
 import pytest
@@ -14,6 +16,7 @@ from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, S
 from quorate.registry import state_store
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.coordination import CoordinationStates
+from quorate.registry.states.journal import RECORDS
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -67,6 +70,36 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
         yield store
     finally:
         await store.close()
+
+
+def test_a_store_lists_the_keys_that_have_parts(address: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("coordination", "sqlite", "postgres"):
+        monkeypatch.setattr(f"quorate.registry.states.{module}.KEYS_AT_ONCE", 3)
+    monkeypatch.setattr("quorate.registry.states.replica.PAGE_ROWS", 3)
+
+    async def listed(store: Any, owner: bytes) -> set[bytes]:
+        return {key async for page in store.key_pages(owner) for key in page}
+
+    async def main() -> None:
+        async with opened(address) as store:
+            owner, writes = uuid4().bytes, (Fence(0, 1, number) for number in itertools.count())
+            keys = [b"s", b"s\0", b"s\xff", b"v" + os.urandom(3000), *(b"s%d" % n for n in range(8))]
+            for one in (owner, owner + b"\0"):
+                await store.save(one, b"", next(writes), {})
+            await store.save(owner + b"\0", b"another's", next(writes), {b"x": b"1"})
+            assert await listed(store, owner) == set()
+            for size, key in enumerate(keys, 1):
+                await store.save(owner, key, next(writes), {b"%d" % part: b"x" for part in range(size)})
+            assert await listed(store, owner) == set(keys)
+            while address == "voters" and await store._store.range(RECORDS):  # noqa: ASYNC110 -- no event
+                await asyncio.sleep(0.05)
+            for key in keys[:2]:
+                await store.save(owner, key, next(writes), {b"0": None})
+            assert await listed(store, owner) == set(keys[1:])
+            await store.delete(owner, next(writes))
+            assert await listed(store, owner) == set()
+
+    run(main())
 
 
 def test_a_store_keeps_owners_keys_and_parts_apart(address: str | None) -> None:
