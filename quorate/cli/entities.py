@@ -1,0 +1,201 @@
+"""`quorate entities`: counts, lists, shows and deletes entities.
+
+Keys and states are the users' text, so nothing is printed that a terminal would interpret.
+"""
+
+import json as json_module
+import sys
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from datetime import UTC, datetime
+from typing import Annotated, Any
+
+import typer
+
+from quorate.core import ConfigError, LinkError, RemoteError
+from quorate.core.values.address import has_no_port
+from quorate.loop import run_command
+from quorate.operations.local_client import Client
+
+from . import connect, output
+from .failures import UNREACHABLE, CommandFailed
+from .options import ACCESS, Access, At, Json
+
+ANSWER_S = 120.0  # partitions that do not answer are waited for
+PAGE_KEYS = 10_000
+STATE_BYTES = 1024 * 1024
+TRIED_NODES = 3
+
+
+def entities(
+    kind: Annotated[
+        str | None, typer.Argument(help="List the keys of this class, as it is exported.", metavar="CLASS")
+    ] = None,
+    prefix: Annotated[str, typer.Argument(help="List only text keys that begin with this.")] = "",
+    show: Annotated[
+        str | None, typer.Option(help="Show this entity of CLASS, without starting it.", metavar="KEY")
+    ] = None,
+    delete: Annotated[
+        str | None, typer.Option(help="Delete the state and the reminders of this entity.", metavar="KEY")
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    at: At = None,
+    access: Access = ACCESS,
+    json: Json = False,
+) -> None:
+    """Count the entities of each class, list the keys of one, or show or delete an entity.
+
+    Give a KEY as it is listed: user-7, 7, '7', ('a', 1) or UUID('...'). Exit code 3 if an answer is incomplete.
+    """
+    key = delete if show is None else show
+    if show is not None and delete is not None:
+        raise typer.BadParameter("give --show or --delete, not both")
+    if key is not None and (kind is None or prefix):
+        raise typer.BadParameter("--show and --delete need a CLASS, and no PREFIX")
+    node = connect.chosen_node(at, access)
+    if kind is None:
+        _print_classes(run_command(_ask(node, access, "entity_classes", True)), json)
+    elif key is None:
+        _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))
+    elif show is not None:
+        _print_entity(run_command(_ask(node, access, "entity", [kind, key, STATE_BYTES])), kind, key, json)
+    else:
+        _delete(node, access, kind, key, yes=yes, json=json)
+
+
+def _print_classes(found: list[dict[str, Any]], json: bool) -> None:
+    if json:
+        output.print_json(found)
+    else:
+        rows = [
+            [
+                _printable(one["class"]),
+                "at least " * bool(one["missing"]) + f"{one['count']:,}",
+                f"{one['running']:,}",
+            ]
+            for one in found
+        ]
+        output.print_rows(("class", "entities", "running"), rows, numbers=("entities", "running"))
+    _require_complete(
+        [gap | {"why": f"{one['class']}: {gap['why']}"} for one in found for gap in one["missing"]]
+    )
+
+
+async def _print_keys(node: str | None, access: Access, kind: str, prefix: str, json: bool) -> list[Any]:
+    """Returns what is missing."""
+    keys: list[str] = []
+    missing: list[Any] = []
+    after = b""
+    async with _client(node, access) as (client, _):
+        while True:
+            page = await _request(client, "entity_keys", [kind, prefix, after, PAGE_KEYS])
+            missing += page["missing"]
+            if json:
+                keys += page["keys"]
+            else:
+                sys.stdout.write("".join(f"{key}\n" for key in page["keys"]))
+            if not (after := page["after"]):
+                break
+    if json:
+        output.print_json({"class": kind, "keys": keys, "missing": missing})
+    return missing
+
+
+def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool) -> None:
+    if found is None:
+        raise CommandFailed(_no_entity(kind, key))
+    if json:
+        output.print_json(found)
+    else:
+        facts = {name: _printable(found[name]) for name in ("class", "key", "partition", "owner")}
+        facts["running"] = {True: f"yes, with the fence {found['fence']}", False: "no"}.get(
+            found["running"], "unknown"
+        )
+        reminders = [_printable(_reminder(one)) for one in found["reminders"]]
+        output.print_facts([*facts.items(), ("reminders", reminders), ("state_version", found["version"])])
+        lines = json_module.dumps(found["state"], indent=2, ensure_ascii=False).split("\n")
+        print("", *map(_printable, lines), sep="\n")
+        if found["omitted"]:
+            print(f"{found['omitted']:,} values and rows are left out, because the state is over 1 MiB")
+    _require_complete(found["missing"])
+
+
+def _reminder(one: Mapping[str, Any]) -> str:
+    text = (
+        f"{one['name']}: {one['method']}() at {datetime.fromtimestamp(one['at'], UTC):%Y-%m-%d %H:%M:%S} UTC"
+    )
+    text += f", then every {one['every_s']:g} s" if one["every_s"] else ""
+    return text + (f"; has failed {one['tries']} times" if one["tries"] else "")
+
+
+def _delete(node: str | None, access: Access, kind: str, key: str, *, yes: bool, json: bool) -> None:
+    if not yes and not output.confirms(_printable(f"Delete the state and the reminders of {key} ({kind})?")):
+        raise CommandFailed("nothing was deleted")
+    if not run_command(_ask(node, access, "delete_entity", [kind, key])):
+        raise CommandFailed(_no_entity(kind, key))
+    if json:
+        output.print_json({"class": kind, "key": key, "deleted": True})
+    else:
+        print(_printable(f"{key} ({kind}) was deleted"))
+
+
+def _no_entity(kind: str, key: str) -> str:
+    hint = f". If the key is text, write \"'{key}'\"" if key.lstrip("-").replace(".", "", 1).isdigit() else ""
+    return _printable(f"{kind} has no entity {key}{hint}")
+
+
+def _require_complete(missing: Sequence[Mapping[str, Any]]) -> None:
+    """Say on stderr which partitions have not answered, and exit."""
+    numbers: dict[str, dict[int, None]] = {}
+    for gap in missing:
+        numbers.setdefault(gap["why"], {}).update(dict.fromkeys(gap["partitions"]))
+    sys.stdout.flush()
+    for why, some in numbers.items():
+        which = f"partition{'s' * (len(some) > 1)} {output.some_names(list(some))}"
+        print(_printable(f"quorate: the answer is incomplete for {which}: {why}"), file=sys.stderr)
+    if numbers:
+        raise typer.Exit(UNREACHABLE)
+
+
+def _printable(value: object) -> str:
+    """A value as text, with JSON's escapes for all characters that are not printable."""
+    text = "" if value is None else str(value)
+    return "".join(one if one.isprintable() else json_module.dumps(one)[1:-1] for one in text)
+
+
+async def _ask(node: str | None, access: Access, op: str, args: object) -> Any:
+    async with _client(node, access) as (client, unreached):
+        if unreached and op == "delete_entity":
+            raise LinkError(
+                f"nothing was deleted, because that needs a link with a running node: {unreached}"
+            )
+        return await _request(client, op, args)
+
+
+async def _request(client: Client, op: str, args: object) -> Any:
+    try:
+        return await client.request(op, args, timeout_s=ANSWER_S)
+    except RemoteError as error:
+        if error.type_name == "ConfigError" and "has no operation" in error.text:
+            raise ConfigError(
+                "that node runs an earlier release, which cannot list entities: ask another with --node"
+            ) from None
+        raise
+
+
+@asynccontextmanager
+async def _client(node: str | None, access: Access) -> AsyncIterator[tuple[Client, str]]:
+    """A client of the node, or else of any node that the database lists, because only nodes know what runs, and where the states are.
+
+    If none can be reached, the database itself answers. The text then says why, unless no node is running.
+    """
+    async with AsyncExitStack() as stack:
+        client, unreached = await stack.enter_async_context(connect.client_of(node, access)), ""
+        members = [] if node is not None else [one["node"] for one in await _request(client, "members", None)]
+        for member in sorted(members, key=has_no_port)[:TRIED_NODES]:
+            try:
+                client, unreached = await stack.enter_async_context(connect.client_of(member, access)), ""
+                break
+            except (LinkError, ConfigError) as error:
+                unreached = unreached or str(error)
+        yield client, unreached
