@@ -63,6 +63,7 @@ from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.registry import (
     DrainReport,
+    Entities,
     Groups,
     Jobs,
     Name,
@@ -359,6 +360,13 @@ class Node(ProcessNode):
         is stopped, and its state is saved. Raises `NotASingleton`, `EncodeError`, `TooLarge`.
         """
         return self.singletons.entity(kind, key)
+
+    def entities(self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0) -> Entities[S]:
+        """Return all entities of a class, to list, count, show, delete or call them. See `Entities`.
+
+        `concurrency` limits the calls of `each`. `timeout_s` is for each partition, call and deletion. Raises `NotASingleton`, `ConfigError`.
+        """
+        return self.singletons.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
 
     # -- start and stop ------------------------------------------------------------------------------------
 

@@ -4,10 +4,12 @@ import sys as _sys
 
 from quorate import aliases as _aliases
 
+from .entities.entities import Entities, EntityInfo, EntityResult
 from .errors import (
     ClaimLost,
     ConflictLost,
     DoesNotStart,
+    IncompleteListing,
     KeyReused,
     NameTaken,
     NotASingleton,
@@ -63,11 +65,15 @@ __all__ = [
     "DoesNotStart",
     "DrainReport",
     "Durable",
+    "Entities",
+    "EntityInfo",
+    "EntityResult",
     "Entry",
     "Fence",
     "GroupMember",
     "Groups",
     "HostConfig",
+    "IncompleteListing",
     "JobStatus",
     "Jobs",
     "KeyReused",

@@ -12,6 +12,7 @@ from . import connect, output
 from .backup import backup, recover, restore
 from .certs import certs_app
 from .dashboard import top, ui
+from .entities import entities
 from .failures import FAILED, CommandFailed
 from .jepsen import jepsen_app
 from .jobs import jobs_app
@@ -62,6 +63,7 @@ for command in (
     restore,
     recover,
     singletons,
+    entities,
     ensure,
     move,
     unpin,

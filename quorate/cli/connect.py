@@ -103,7 +103,7 @@ def backup_parts(node: str | None, *, access: Access = ACCESS) -> list[bytes]:
 async def _backup_parts(node: str | None, access: Access) -> list[bytes]:
     parts: list[bytes] = []
     number = offset = 0
-    async with _client(node, access) as client:
+    async with client_of(node, access) as client:
         while True:
             match await client.request("backup", [number, offset], timeout_s=60.0):
                 case {"number": int(number), "size": int(size), "part": bytes(part)}:
@@ -130,7 +130,7 @@ async def _ask_for_process(node: str | None, which: str, state: bool, access: Ac
 async def _ask_for_all(node: str | None, op: str, prefix: str, access: Access) -> list[dict[str, Any]]:
     names: list[dict[str, Any]] = []
     after = b""
-    async with _client(node, access) as client:
+    async with client_of(node, access) as client:
         while True:
             match await client.request(op, [prefix, after], timeout_s=10.0):
                 case {"after": bytes(after), **page} if isinstance(some := page.get(op), list):
@@ -166,7 +166,8 @@ async def cookie_of(access: Access) -> Cookie:
 
 
 @asynccontextmanager
-async def _client(node: str | None, access: Access) -> AsyncIterator[Client]:
+async def client_of(node: str | None, access: Access) -> AsyncIterator[Client]:
+    """A connected client of a node, or of the database (None)."""
     if node is not None:
         require_port(node)
         async with AdminClient(real_runtime(), node, await cookie_of(access), tls=access.tls()) as client:
@@ -179,5 +180,5 @@ async def _client(node: str | None, access: Access) -> AsyncIterator[Client]:
 
 
 async def _ask(node: str | None, op: str, args: object, access: Access, timeout_s: float) -> object:
-    async with _client(node, access) as client:
+    async with client_of(node, access) as client:
         return await client.request(op, args, timeout_s=timeout_s)

@@ -8,6 +8,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
+import typer
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -38,6 +39,14 @@ def print_json(document: object) -> None:
     """Print one JSON document. If stdout is not a terminal, it is one line."""
     indent = 2 if sys.stdout.isatty() else None
     print(json.dumps(document, indent=indent, default=_plain), flush=True)
+
+
+def confirms(question: str) -> bool:
+    """Ask the user on stderr."""
+    try:
+        return typer.confirm(question, err=True)
+    except typer.Abort:  # Ctrl-C, or nobody is there to answer
+        return False
 
 
 def console() -> Console:

@@ -15,6 +15,7 @@ GROUPS = {
         "health": "Check that a node is ready. Exit code 1 if not.",
         "singletons": "List where each singleton runs, or why it does not.",
         "jobs": "List periodic jobs; run, pause, resume or reset one.",
+        "entities": "Count entities, list their keys, show or delete one.",
         "names": "List the names in the cluster, with their owners.",
         "whereis": "Show which process has a name.",
         "processes": "List processes of a node, the longest mailboxes first.",

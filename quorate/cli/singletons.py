@@ -107,7 +107,7 @@ def remove(
     json: Json = False,
 ) -> None:
     """Stop a singleton for good, and delete its state."""
-    if not yes and not _confirms(f"Delete the state of {name}?"):
+    if not yes and not output.confirms(f"Delete the state of {name}?"):
         raise CommandFailed("nothing was removed")
     _change("remove", name, at, access)
     _say(json, {"name": name, "removed": True}, f"{name} was removed, and has stopped")
@@ -121,7 +121,7 @@ def accept_states(
 ) -> None:
     """Take a node's state store over for its cluster, and go on with whatever states it has."""
     question = "Lock any other cluster out of the state store, and treat states that it lacks as empty?"
-    if not yes and not _confirms(question):
+    if not yes and not output.confirms(question):
         raise CommandFailed("nothing was changed")
     node = connect.ask(at, "accept_states", access=access, timeout_s=ACCEPT_S)
     _say(json, {"node": node, "accepted": True}, f"the cluster now uses the state store of {node} as it is")
@@ -137,13 +137,6 @@ def uncordon(at: At = None, access: Access = ACCESS, json: Json = False) -> None
     """Let a cordoned node get singletons again."""
     node = connect.ask(at, "cordon", False, access=access)
     _say(json, {"node": node, "cordoned": False}, f"{node} is not cordoned")
-
-
-def _confirms(question: str) -> bool:
-    try:
-        return typer.confirm(question, err=True)
-    except typer.Abort:  # Ctrl-C, or nobody is there to answer
-        return False
 
 
 def _change(action: str, name: str, at: At, access: Access) -> None:

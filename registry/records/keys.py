@@ -20,6 +20,7 @@
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
+    sx/<name>  keys in a state store that cannot list     durable; see `states/key_index.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
 Entities and partitioned singletons live in partitions, which are owned as singletons are (`PartitionName`).
