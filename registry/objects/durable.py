@@ -150,7 +150,7 @@ class Durable(Singleton[Any]):
             producer.is_midway = lambda: message in state._changing
         async with aclosing(items):
             async for item in items:
-                state._changing.discard(message)
+                state._changing.pop(message, None)
                 copy = without_views(item)
                 if saves and concurrent and state._changing and cell.current_request() is not None:
                     await state._saved_by_next_write()  # the changes of that message belong together
