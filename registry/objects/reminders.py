@@ -38,7 +38,6 @@ from quorate.core import (
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
 from quorate.hashing import hash64
-from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import decode_name
 from quorate.registry.states.owned import Owned, Pending
 
@@ -324,7 +323,7 @@ class Reminders:
         clock: Clock,
         backlog: Backlog,
         deliver: Callable[[Due], None],
-        log: Callable[[bytes], SafeLogger] = lambda key: SafeLogger(LOGGER),
+        log: Callable[[bytes], SafeLogger],
     ) -> None:
         self.log = log  # for records about an entity
         self._owned = owned
