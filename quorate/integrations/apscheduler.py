@@ -314,7 +314,12 @@ async def _next_run(job: Job, record: JobRecord, now: datetime) -> datetime | No
     if not _declaration(job).continues(record):
         if own < now or record.reset:
             own = trigger.get_next_fire_time(None, now)
-            if isinstance(trigger, IntervalTrigger) and trigger.start_date.microsecond and own and soonest:
+            if (
+                isinstance(trigger, IntervalTrigger)
+                and job.trigger.start_date.microsecond
+                and own
+                and soonest
+            ):
                 own = min(own, soonest)  # its start may be from the clock that was ahead
         return own if own is None or own > last else await _first_after(job, last, now)
     # A first time that is later than this process would have it is from a clock that was ahead.
