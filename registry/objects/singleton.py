@@ -330,7 +330,7 @@ class Singleton(GenServer, Generic[State]):
 
         It is called `after_s` seconds from now or `at` a time, and then `every_s` seconds. It replaces the reminder with the same
         `name`, which by default is that of the method. When this returns, the store has it. The call is made at least once: again
-        if the method raises, or if its node dies before the store knows of its end.
+        if the method raises, or if its node dies before the store knows of its end. After five such deaths in a row, it is given up.
 
         A start only makes sure of a reminder. So in `take_over`, and until the first message, an earlier reminder that is due is still
         delivered, and a periodic one that is set again unchanged keeps its time.
