@@ -90,6 +90,8 @@ class JobRunner:
     async def run(self) -> None:
         """Run the job at its times, for ever."""
         machine, work = self._machine, self._work
+        if doubt := self._schedule.doubt(self._clock.wall()):
+            self._log.warning("the job %s: %s", self._job.label, doubt)
         with self._records.watched(self._changed.set):
             while True:
                 await work.released()

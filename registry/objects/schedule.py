@@ -16,7 +16,7 @@ from typing import Any, Literal
 
 from quorate.core import Pid
 
-from .crontab import time_after
+from .crontab import doubt_about, time_after
 
 Missed = Literal["skip", "once", "all"]
 
@@ -55,6 +55,10 @@ class Schedule:
         """The seconds between the next two times of the job, from this one on."""
         first = self.after(time - 0.001)
         return inf if first == inf else self.after(first) - first
+
+    def doubt(self, now: float) -> str | None:
+        """A warning, if the author may have meant other times."""
+        return None
 
     @property
     def steady_s(self) -> float:
@@ -121,6 +125,9 @@ class Cron(Schedule):
 
     def after(self, time: float) -> float:
         return time_after(self.expression, self.zone, time)
+
+    def doubt(self, now: float) -> str | None:
+        return doubt_about(self.expression, self.zone, now)
 
     @property
     def times(self) -> str:

@@ -15,6 +15,7 @@ from quorate.core import Codec, DecodeError
 from .keys import JOBS, SCHEDULED
 
 OK, FAILED, TIMED_OUT, INTERRUPTED, GIVEN_UP = "ok", "failed", "timed out", "interrupted", "given up"
+RESULTS = (OK, FAILED, TIMED_OUT, INTERRUPTED, GIVEN_UP)
 STARTED = "started"  # by a scheduler that does not learn the result
 FUNCTION = "_job"  # the only job of a singleton that stands for a function
 
@@ -121,4 +122,5 @@ def _record(values: list[Any]) -> JobRecord:
     for name, kind in (("run", Run), ("last", Outcome)):
         if given.get(name) is not None:
             given[name] = kind(*given[name][: len(kind._fields)])
-    return JobRecord(**{name: tuple(one) if type(one) is list else one for name, one in given.items()})
+    given |= {name: tuple(one) for name, one in given.items() if type(one) is list}
+    return JobRecord(**given)
