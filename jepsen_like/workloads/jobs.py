@@ -1,7 +1,8 @@
 """The jobs workload: that of the singletons, with ledgers that have a loop and periodic jobs, and calls that are repeated.
 
-What must hold in addition: a job with `missed="all"` runs to its end at least once for each of its times, and one with
-`repeat=False` begins at most once for each.
+What must hold in addition: a job with `missed="all"` runs to its end at least once for each of its times, unless the run is given
+up. One with `repeat=False` begins at most once for each time. A run that makes up for missed times gets the latest one, and a job that
+skips runs for no time that has passed during a run or without an owner.
 """
 
 import asyncio
@@ -16,20 +17,26 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, every, idempotent
+from quorate.registry.objects.job_machine import ATTEMPTS
 
 from .context import RunContext
 from .singletons import Ledger, LedgerInHalves, LedgerWithoutHandOver, SingletonsWorkload
 
 PERIOD_S = 1
 WORK_S = 0.3  # of each run, so that faults strike in the middle of some
+LONG_S, LONG_EVERY = 2.2, 8  # some runs outlast two periods
+SLACK_S = 0.01  # for a clock that is adjusted a little
+AT_LEAST_ONCE, AT_MOST_ONCE, SKIPS = "at least once", "at most once", "skips"
+STALE = "stale run"
 
 
 class JobLedger(Ledger):
-    """A ledger with two jobs. It does its periodic work in `run`, and adds no id twice."""
+    """A ledger with three jobs. It does its periodic work in `run`, and adds no id twice."""
 
     def take_over(self, state: list[int] | None) -> None:
         super().take_over(state)
         self._background.cancel()
+        self._idle_since = dict.fromkeys((AT_MOST_ONCE, SKIPS), self.process.time())
 
     async def run(self) -> None:
         await self._work()
@@ -41,12 +48,24 @@ class JobLedger(Ledger):
     @every(PERIOD_S, missed="all")
     async def at_least_once(self, at: datetime) -> None:
         await self.context.sleep(WORK_S)
-        self._fired("at least once", at)
+        self._fired(AT_LEAST_ONCE, at)
 
     @every(PERIOD_S, missed="once", repeat=False)
     async def at_most_once(self, at: datetime) -> None:
-        self._fired("at most once", at)
-        await self.context.sleep(WORK_S)
+        self._fired(AT_MOST_ONCE, at)
+        await self._take_time(AT_MOST_ONCE, at, PERIOD_S)
+
+    @every(PERIOD_S)
+    async def skips(self, at: datetime) -> None:
+        await self._take_time(SKIPS, at, 0)
+
+    async def _take_time(self, job: str, at: datetime, oldest_s: float) -> None:
+        """`at` may be up to `oldest_s` before the end of the last run, or the start of this owner. The clock may have been set back since."""
+        time = at.timestamp()
+        if time + oldest_s + SLACK_S < min(self._idle_since[job], self.process.time()):
+            self.context.note("world", STALE, str(self.name), {"job": job, "at": round(time)})
+        await self.context.sleep(LONG_S if round(time) % LONG_EVERY == 0 else WORK_S)
+        self._idle_since[job] = self.process.time()
 
     def _fired(self, job: str, at: datetime) -> None:
         self._tell(job)
@@ -106,10 +125,14 @@ class _Run(NamedTuple):
 def check_jobs(history: History) -> Verdict:
     """Check that no time of a job was left out or repeated, unless the database has lost the record that prevents it."""
     losses, jobs = lost_ends(history), _runs_by_job(history)
-    problems: list[str] = []
+    problems = [
+        f"{op.key}: the job {op.value['job']!r} has run for the old time {op.value['at']}"
+        for op in history.notes(STALE)
+    ]
     excused: list[str] = []
     for (job, key), runs in jobs.items():
-        for text, lost in (_repeated if job == "at most once" else _left_out)(runs, losses):
+        found = _repeated(runs, losses) if job == AT_MOST_ONCE else _left_out(runs, losses, history)
+        for text, lost in found:
             (excused if lost else problems).append(f"{key}: {text}")
     total = sum(map(len, jobs.values()))
     summary = f"{total:,} runs of jobs, none left out or repeated against its settings"
@@ -139,7 +162,9 @@ def _repeated(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple
         earlier.append(run)
 
 
-def _left_out(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple[str, bool]]:
+def _left_out(
+    runs: Sequence[_Run], losses: Sequence[LostEnd], history: History
+) -> Iterator[tuple[str, bool]]:
     """Yield each missing time, and whether the job began anew after it, because even its first record may be lost."""
     first = runs[0]
     for loss in losses:
@@ -147,4 +172,17 @@ def _left_out(runs: Sequence[_Run], losses: Sequence[LostEnd]) -> Iterator[tuple
             first = next((run for run in runs if loss.note.index < run.owned.index), first)
     times = {run.noted.value for run in runs}
     for at in sorted(set(range(runs[0].noted.value, max(times), PERIOD_S)) - times):
-        yield f"the job has left out the time {at}", at < first.noted.value
+        if not _may_be_given_up(at, runs, history):
+            yield f"the job has left out the time {at}", at < first.noted.value
+
+
+def _may_be_given_up(at: int, runs: Sequence[_Run], history: History) -> bool:
+    """Whether enough owners have ended between the runs before and after this time. An attempt may end before its first line."""
+    before = next(run.noted for run in reversed(runs) if run.noted.value < at)
+    after = next(run.noted for run in runs if run.noted.value > at)
+    fences = {
+        op.value["fence"]
+        for op in history.notes("effect")
+        if op.key == before.key and before.index < op.index < after.index
+    }
+    return len(fences) >= ATTEMPTS
