@@ -14,6 +14,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
 from typing import NamedTuple, Self, TypeVar
@@ -23,9 +24,12 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
+from quorate.registry.records.job_records import RESULTS
 from quorate.registry.records.keys import decode_name
+from quorate.registry.records.statuses import PAUSED
 
 from .monitoring.checks import ANSWER_S, call_on_loop
+from .monitoring.job_census import JobCensus, JobCounts
 from .node import Node
 
 log = logging.getLogger("quorate.node")
@@ -50,6 +54,10 @@ GAUGES = {
     "singletons_unowned": "The number of singletons and partitions without an owner that are neither paused nor failing.",
     "singletons_failing": "The number of singletons and partitions whose last start has failed.",
     "singletons_paused": "The number of paused singletons.",
+    "jobs": "The number of periodic jobs in the cluster.",
+    "jobs_late": "The number of jobs whose next run is overdue by more than a minute.",
+    "jobs_failed": "The number of jobs whose last run has not succeeded, unless they are paused.",
+    "jobs_paused": "The number of paused jobs.",
     "store_has_leader": "1 if the node knows a leader.",
     "store_is_leader": "1 if the node leads.",
     "store_term": "The term of the last leader. It rises with each election.",
@@ -74,6 +82,7 @@ COUNTERS = {  # since the node was opened; those of lanes since the link was mad
     "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
     "session_losses": "Sessions that the node has lost.",
     "ownership_changes": "How often a singleton or partition of the cluster has lost or changed its owner.",
+    "job_runs": "Runs of jobs that have ended on the node, or that it has found interrupted.",
     "lane_bytes_sent": "Bytes sent to the peer.",
     "lane_bytes_received": "Bytes received from the peer.",
     "lane_messages_sent": "Messages sent to the peer.",
@@ -85,6 +94,11 @@ PER_SINGLETON = {
     "singleton_fence": "The fence of a singleton that the node owns. It rises with each ownership.",
     "singleton_mailbox_messages": "The number of messages that wait for a singleton on the node.",
     "singleton_failed_starts": "How often in a row a singleton has failed to start. Each node reports it.",
+}
+PER_JOB = {  # of the first jobs that are late or have failed, and the first others
+    "job_late_seconds": "By how much the next run of a job is overdue.",
+    "job_failed": "1 if the last run of a job has not succeeded, unless it is paused.",
+    "job_duration_seconds": "How long the last run of a job has taken.",
 }
 
 
@@ -106,6 +120,7 @@ class NodeCollector(Collector):
     ) -> None:
         self._per_singleton = per_singleton
         self._warned = False
+        self._census: JobCensus | None = None
         self._node = node
         self._registry = registry
         self._loop = asyncio.get_running_loop()
@@ -121,7 +136,7 @@ class NodeCollector(Collector):
 
     def describe(self) -> list[Metric]:
         """Return all metrics, without values. A registry refuses a second collector with the same ones."""
-        return [_family(name) for name in (*GAUGES, *COUNTERS, *PER_SINGLETON)]
+        return [_family(name) for name in (*GAUGES, *COUNTERS, *PER_SINGLETON, *PER_JOB)]
 
     def collect(self) -> list[Metric]:
         """Return the metrics that have a value now."""
@@ -146,12 +161,20 @@ class NodeCollector(Collector):
                     "the metrics per singleton are left out, because a scrape on the event loop would block it. Serve "
                     "them from a thread, for example with prometheus_client.start_http_server"
                 )
-            return list(_samples(self._node))
+            return self._samples()
         try:
-            samples = self._on_loop(lambda: list(_samples(self._node)))
+            samples = self._on_loop(self._samples)
         except TimeoutError:
             return [_Sample("responsive", False)]
         return samples + self._read_singletons() if self._per_singleton else samples
+
+    def _samples(self) -> list[_Sample]:
+        node = self._node
+        if self._census is None:
+            with suppress(RuntimeError):  # the node is not open yet
+                self._census = JobCensus(node.store, node.singletons.survey.directory, node.runtime.clock)
+        counts = None if self._census is None else self._census.read()
+        return [*_samples(node), *(() if counts is None else _job_samples(counts))]
 
     def _read_singletons(self) -> list[_Sample]:
         """Visit the loop once for each few singletons. If it stops responding, return none instead of some."""
@@ -217,7 +240,21 @@ def _samples(node: Node) -> Iterator[_Sample]:
         if one.behind is not None:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
+    yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
     yield from _link_samples(node)
+
+
+def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
+    yield _Sample("jobs", counts.total)
+    yield _Sample("jobs_late", counts.late)
+    yield _Sample("jobs_failed", counts.failed)
+    yield _Sample("jobs_paused", counts.paused)
+    for job in (*counts.troubled, *counts.others):
+        name = job.singleton if isinstance(job.singleton, str) else repr(job.singleton)
+        labels = {"name": name, "method": job.job or ""}  # Prometheus has its own label "job"
+        yield _Sample("job_late_seconds", job.late_s, labels)
+        yield _Sample("job_failed", job.failed and job.state != PAUSED, labels)
+        yield _Sample("job_duration_seconds", job.last_duration_s, labels)
 
 
 def _link_samples(node: Node) -> Iterator[_Sample]:
@@ -264,4 +301,4 @@ def _singleton_samples(node: Node, names: list[bytes]) -> list[_Sample]:
 def _family(name: str) -> Metric:
     if name in COUNTERS:
         return CounterMetricFamily(f"quorate_{name}", COUNTERS[name])
-    return GaugeMetricFamily(f"quorate_{name}", GAUGES.get(name) or PER_SINGLETON[name])
+    return GaugeMetricFamily(f"quorate_{name}", GAUGES.get(name) or PER_JOB.get(name) or PER_SINGLETON[name])

@@ -10,13 +10,15 @@ from typing import Any
 import pytest
 import yaml
 
-from quorate.metrics import COUNTERS, GAUGES, PER_SINGLETON
+from quorate.metrics import COUNTERS, GAUGES, PER_JOB, PER_SINGLETON
 
 ROOT = Path(__file__).parents[3]
 ALERTS = ROOT / "deploy" / "monitoring" / "alerts.yaml"
 RULES = {rule["alert"]: rule for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
 BOARD = (ALERTS.parent / "grafana.json").read_text()
-METRICS = {f"quorate_{name}" for name in (*GAUGES, *PER_SINGLETON, *(f"{name}_total" for name in COUNTERS))}
+METRICS = {
+    f"quorate_{name}" for name in (*GAUGES, *PER_SINGLETON, *PER_JOB, *(f"{name}_total" for name in COUNTERS))
+}
 
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed: it comes with Prometheus"
@@ -35,6 +37,8 @@ HEALTHY = {
     "quorate_singletons_failing": "0x60",
     "quorate_ownership_changes_total": "7x60",
     "quorate_store_term": "3x60",
+    "quorate_job_late_seconds": "0x60",
+    "quorate_job_failed": "0x60",
     "quorate_replica_running": "1x60",
     "quorate_loop_delay_seconds": "0.01x60",
     "quorate_log_fsync_p99_seconds": "0.01x60",
@@ -52,6 +56,7 @@ FAILOVER = {
     "quorate_singletons_unowned": "0x58 500 0",
     "quorate_ownership_changes_total": "0x58 500 900",
     "quorate_store_term": "3x58 4 4",
+    "quorate_job_late_seconds": "0x58 70 0",
     "quorate_replica_running": "1x56 0 0 1 1",
     "quorate_loop_delay_seconds": "0x58 4 0",
 }
@@ -63,6 +68,8 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_ready": "0x60", "quorate_singletons_unowned": "2x60"}, ["NodeNotReady"]),  # its copy is old
     ({"quorate_singletons_unowned": "2x60"}, ["SingletonsUnowned"]),
     ({"quorate_singletons_failing": "2x60"}, ["SingletonsFailing"]),
+    ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
+    ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
     ({"quorate_live": "0x60"}, ["NodeFailed"]),
     ({"quorate_responsive": "0x60"}, ["LoopBlocked"]),
     ({"up": "0x60"}, ["NodeDown"]),
