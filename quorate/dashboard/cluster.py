@@ -40,13 +40,18 @@ def best_informed(pulses: Iterable[Pulse]) -> Pulse:
 
 @dataclass(frozen=True)
 class Cluster:
-    """`pulses` are those of the nodes that answer, and `problems` say why others do not. `facts` are those of `source`."""
+    """`pulses` are those of the nodes that answer, and `problems` say why others do not. `facts` are those of `source`.
+
+    `jobs` is the census of the jobs, and `entities` are the counts by class, where these are known.
+    """
 
     source: Pulse
     facts: Mapping[str, Any]
     pulses: Mapping[str, Pulse]
     problems: Mapping[str, str]
     now: float
+    jobs: Mapping[str, Any] | None = None
+    entities: Sequence[Mapping[str, Any]] | None = None
 
     @property
     def in_database(self) -> bool:
@@ -164,10 +169,10 @@ class Cluster:
                 "level": CRITICAL,
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
-        parts = [self._majority(), self._singletons(), *self._troubles(utc_offset_s)]
-        judged_rows = [(node, self.row(node)) for node in self.nodes]
-        judged_rows += [(row["name"] or row["class"], row) for row in rows]
-        parts += [(text, False) for text in phrases(judged_rows, self.listed)]
+        parts = [self._majority(), self._singletons(), *self._jobs(), *self._troubles(utc_offset_s)]
+        of_nodes = [(node, self.row(node)) for node in self.nodes]
+        of_view = [(row["name"] or row["class"], row) for row in rows]
+        parts += [(text, False) for text in phrases([*of_nodes, *of_view], self.listed)]
         if self.stalled_s:
             text = f"Nothing has been committed for {self.stalled_s:.0f} s, although writes wait"
             return {"level": CRITICAL, "text": "; ".join([text, *(text for text, _ in parts)])}
@@ -194,6 +199,13 @@ class Cluster:
     def _singletons(self) -> tuple[str, bool]:
         census = self.facts["census"]
         text = placed(census["singletons"] + census["partitions"], census["partitions"])
+        if entities := self._entities():
+            inside = f" in {counted(census['partitions'], 'partition')}" * bool(census["partitions"])
+            text = (
+                f"{counted(census['singletons'], 'singleton')} and " * bool(census["singletons"])
+                + entities
+                + inside
+            )
         states, of_partitions = census["states"], census.get("partition_states", {})
 
         def some(count: int, partitions: int) -> str | None:
@@ -222,6 +234,26 @@ class Cluster:
         if moving := in_state("moving"):
             facts.append(f"{moving} moving")
         return ", ".join([text, *facts]), not any(troubles.values())
+
+    def _entities(self) -> str | None:
+        count = sum(one["count"] for one in self.entities or ())
+        incomplete = any(one["missing"] for one in self.entities or ())
+        return (
+            "at least " * incomplete + f"{count:,} {'entity' if count == 1 else 'entities'}"
+            if count
+            else None
+        )
+
+    def _jobs(self) -> Iterable[tuple[str, bool]]:
+        if not (census := self.jobs) or not census["jobs"]:
+            return
+        troubles = [
+            f"{census[trouble]:,} {trouble} ({', '.join(names)}{', …' * (census[trouble] > len(names))})"
+            for trouble, names in census["names"].items()
+            if names
+        ]
+        paused = [f"{census['paused']:,} paused"] * bool(census["paused"])
+        yield ", ".join([counted(census["jobs"], "job"), *troubles, *paused]), not troubles
 
     def _troubles(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
         by_state: dict[str, list[str]] = {}
@@ -306,6 +338,6 @@ def placed(count: int, partitions: int, of: str = " of entities") -> str:
 
 
 def time_of(at: float, now: float, utc_offset_s: int) -> str:
-    """A time of day, with its date if it is long ago."""
+    """A time of day, with its date if it is far from now."""
     local = datetime.fromtimestamp(at, UTC) + timedelta(seconds=utc_offset_s)
-    return local.strftime("%H:%M:%S" if now - at < 12 * 3600 else "%b %d %H:%M:%S")
+    return local.strftime("%H:%M:%S" if abs(now - at) < 12 * 3600 else "%b %d %H:%M:%S")

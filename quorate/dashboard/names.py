@@ -1,4 +1,4 @@
-"""How the page shows the names of singletons and processes, and identifies singletons."""
+"""How the page shows the names of singletons, jobs, entities and processes, and identifies them."""
 
 from hashlib import blake2b
 from typing import Any

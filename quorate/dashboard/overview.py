@@ -6,6 +6,7 @@ loss of the node that it was started with.
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from quorate.core import ConfigError, QuorateError, RemoteError
@@ -14,6 +15,8 @@ from quorate.registry.survey import NEW_NODE
 from .alarms import judged
 from .cluster import CRITICAL, Cluster, Pulse, best_informed, counted
 from .drain import verdict
+from .entities import Entities
+from .jobs import ACTIONS, find_job, read_jobs
 from .names import Names
 from .node_names import node_called
 from .peers import FRESH_S, Peer, Peers
@@ -23,6 +26,7 @@ ASKED_LIMIT = 25  # nodes that every view asks, the voters first
 OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view of the nodes
 RUNNING_S = 0.9  # between questions about mailboxes and checkpoints
 ACTION_S = 45.0
+MATCHES = 5  # entities that are shown for the filter of the singletons
 THE_STORE = "store"  # the `source` of a document that no node of the cluster has described
 
 Document = dict[str, Any]
@@ -32,6 +36,7 @@ class Overview:
     """The views of the cluster that the nodes at `addresses` belong to.
 
     An `observer` is one of them that only the command runs. It is not shown, and describes the cluster if no other node can.
+    The states of entities are shown only with `states`.
     """
 
     def __init__(
@@ -41,7 +46,9 @@ class Overview:
         names: Names | None = None,
         *,
         observer: str | None = None,
+        states: bool = False,
     ) -> None:
+        self._states = states
         self._observer = observer
         self.clock = peers.clock
         self._peers = peers
@@ -69,7 +76,18 @@ class Overview:
                 "nodes": {},
                 "data": None,
             }
-        data = await getattr(self, f"_view_{query.view}")(cluster, query)
+        entities = self._entities(cluster)
+        jobs, counts = await asyncio.gather(
+            read_jobs(self._peer(_searcher(cluster)), query, self._names), entities.counts()
+        )
+        cluster = replace(cluster, jobs=jobs["census"], entities=counts["classes"])
+        data: Document | None = jobs
+        if query.view == "entities":
+            data = await entities.view(counts, query)
+        elif query.view != "jobs":
+            data = await getattr(self, f"_view_{query.view}")(cluster, query)
+        if data and query.view == "singletons" and query.filter and counts["classes"]:
+            data["entities"] = await entities.search(counts, Query(filter=query.filter, limit=MATCHES))
         measured = data["rows"] if data and query.view in ("singletons", "processes") else ()
         return head | {
             "status": cluster.status(query.utc_offset_s, measured),
@@ -88,13 +106,17 @@ class Overview:
         cluster = await self._cluster(Query())
         if cluster is None:
             raise ConfigError("no node answers, so nothing was done")
-        target: bytes | str | None = None
+        target: object = None
         if action in ("move", "unpin", "pause", "resume"):
             node, target = cluster.source["node"], self._names.encoded(id)
             row = await self._peer(node).request("singleton", target) if target else None
             if row is None:
                 raise ConfigError("that singleton does not exist any more, so nothing was done")
             name = self._names.shown(row["name"])
+        elif action in ACTIONS:
+            target, name = await find_job(self._peer(node := _searcher(cluster)), id, self._names)
+        elif action == "delete-entity":
+            node, (target, name) = _searcher(cluster), self._entities(cluster).find(id)
         elif node not in cluster.nodes:
             raise ConfigError(f"there is no node {node!r:.200}, so nothing was done")
         elif why_not := cluster.unreached(node):
@@ -115,6 +137,9 @@ class Overview:
                 result: Any = await client.request("page.act", args, timeout_s=ACTION_S)
             except RemoteError as error:
                 raise RemoteError(error.type_name, self._names.text(error.text)) from None
+        self._peer(node).outdate()
+        if action == "delete-entity":
+            return f"{name} is deleted" if result else f"{name} did not exist any more"
         if action != "drain":
             return f"{action} {name}: done"
         count = result["handed_over"]
@@ -135,6 +160,9 @@ class Overview:
 
     def _peer(self, node: str) -> Peer:
         return self._peers[self._address(node)]
+
+    def _entities(self, cluster: Cluster) -> Entities:
+        return Entities(self._peer(_searcher(cluster)), self._names, states=self._states)
 
     async def _cluster(self, query: Query) -> Cluster | None:
         pulses: dict[str, Pulse] = {}
@@ -195,7 +223,8 @@ class Overview:
     async def _view_now(self, cluster: Cluster, query: Query) -> Document:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
-        return {"census": cluster.facts["census"], "nodes": nodes, "events": events}
+        counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
+        return counts | {"nodes": nodes, "events": events}
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
         args = query.filter, query.order, query.offset, query.limit, not self._names.hidden
@@ -378,6 +407,12 @@ class Overview:
 
     def _named(self, row: Mapping[str, Any]) -> Document:
         return {**row, "name": self._names.shown(row["name"])}
+
+
+def _searcher(cluster: Cluster) -> str:
+    """The node that is asked about jobs and entities. In a rolling upgrade, the best informed one may be too old for that."""
+    able = [pulse for pulse in cluster.pulses.values() if pulse.get("searches") and pulse["session"]]
+    return str((best_informed(able) if able else cluster.source)["node"])
 
 
 def _chosen(cluster: Cluster, query: Query) -> str | None:

@@ -22,6 +22,9 @@ REST = 500  # times as long as an expensive request took, before it is repeated
 AT_ONCE = 2  # requests to one node, because some look at all singletons or processes ...
 WAITING_LIMIT = 32  # ... and so many may wait for their turn; further ones are not made
 URGENT = ("pulse", "cluster")  # these never wait
+# These wait for other nodes, so each has its own turns, and more time.
+SLOW = ("jobs", "entity_counts", "entity_keys", "entity")
+SLOW_REQUEST_S = 60.0
 TOO_OLD = "the node is still starting, or runs an older version of Quorate"
 
 
@@ -54,6 +57,7 @@ class Peer:
         self._patience_s = patience_s
         self._client: Client | None = None
         self._turns = asyncio.Semaphore(AT_ONCE)
+        self._slow_turns = {op: asyncio.Semaphore(AT_ONCE) for op in SLOW}
         self._under_way = 0
         self._connecting = asyncio.Lock()
 
@@ -103,6 +107,12 @@ class Peer:
                 await client.close()
             raise
 
+    def outdate(self) -> None:
+        """Repeat each request when its answer is next wanted, because an action has changed something."""
+        for answer in self.answers.values():
+            if answer.request is None:
+                answer.asked_at = float("-inf")
+
     async def close(self) -> None:
         requests = [answer.request for answer in self.answers.values() if answer.request is not None]
         for request in requests:
@@ -112,11 +122,12 @@ class Peer:
             await self._client.close()
 
     async def _update(self, answer: Answer, op: str, args: tuple[object, ...]) -> None:
+        turns, timeout_s = (self._slow_turns[op], SLOW_REQUEST_S) if op in SLOW else (self._turns, REQUEST_S)
         try:
-            async with nullcontext() if op in URGENT else self._turns:
-                answer.value, answer.error = await self.request(op, *args), None
+            async with nullcontext() if op in URGENT else turns:
+                answer.value, answer.error = await self.request(op, *args, timeout_s=timeout_s), None
         except CallTimeout:
-            answer.error = CallTimeout(f"the node has not answered for {REQUEST_S:g} s")
+            answer.error = CallTimeout(f"the node has not answered for {timeout_s:g} s")
         except QuorateError as error:
             unknown = isinstance(error, RemoteError) and "has no operation" in error.text
             answer.error = QuorateError(TOO_OLD) if unknown else error.with_traceback(None)

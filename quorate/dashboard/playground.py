@@ -1,13 +1,16 @@
-"""A cluster to look at: three processes on this machine, with counters that are in use. For `quorate ui --demo`."""
+"""A cluster to look at: three processes on this machine, with counters that are in use, jobs and entities. For `quorate ui --demo`."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from quorate.demo.scene import increment, three_nodes
+from quorate.demo.scene import increment
 from quorate.demo.workload import KEYS, Demo
 from quorate.jepsen_like.real.cluster import RealCluster
 from quorate.jepsen_like.real.machine import Machine
+from quorate.jepsen_like.real.spec import RealSpec
+
+from .shop import Shop
 
 COUNTERS = 41
 RESTART_S = 20.0  # after a node has ended
@@ -15,14 +18,18 @@ RATE = 20.0  # increments per second
 
 
 @asynccontextmanager
-async def playground() -> AsyncIterator[RealCluster]:
-    """Run the nodes of the demo, and start the counters. Only `keep_busy` restarts a node."""
+async def playground(store: str = "raft") -> AsyncIterator[RealCluster]:
+    """Run the nodes of the demo, start the counters, and fill the carts. Only `keep_busy` restarts a node."""
     keys = KEYS[:COUNTERS]
     # The first counters get more increments, so that the page has something to rank.
     uneven = [key for step in range(1, COUNTERS + 1) for key in keys[: COUNTERS // step]]
-    async with three_nodes(keys=uneven) as cluster:
+    spec = RealSpec(f"{Shop.__module__}:Shop", nodes=3, network="proxy")
+    cluster = RealCluster(spec, arguments=[uneven], store=store, apps=spec.names)
+    cluster.writes = False
+    async with cluster:
         with cluster.holding(cluster.spec.names):
             await cluster.context.on(cluster.spec.names[0], Demo.read, keys)
+            await cluster.context.on(cluster.spec.names[0], Shop.fill_carts)
             yield cluster
 
 

@@ -9,13 +9,19 @@ from quorate.core import ConfigError
 VIEWS = {
     "now": "Now",
     "singletons": "Singletons",
+    "jobs": "Jobs",
+    "entities": "Entities",
     "nodes": "Nodes",
     "processes": "Processes",
     "ring": "Ring",
     "store": "Store",
     "drain": "Before you drain",
 }
-ORDERS = {"singletons": ("changed", "name", "state"), "processes": ("mailbox", "time", "memory")}
+ORDERS = {
+    "singletons": ("changed", "name", "state"),
+    "jobs": ("state", "next", "name"),
+    "processes": ("mailbox", "time", "memory"),
+}
 TEXT_LIMIT = 4096  # characters of a parameter
 DAY_S = 24 * 3600
 
@@ -26,6 +32,7 @@ class Query:
 
     `filter`, `order`, `offset` and `limit` choose the rows. `open` is the id of a row whose details are wanted. `node` is the node
     whose processes are listed, or that would leave. Times in sentences are `utc_offset_s` ahead of UTC.
+    Of entities, `kind` is the only class to list, and `after` is the `next` of the page before.
     """
 
     view: str = "now"
@@ -36,13 +43,15 @@ class Query:
     open: str = ""
     node: str = ""
     utc_offset_s: int = 0
+    kind: str = ""
+    after: str = ""
 
     @classmethod
     def parse(cls, given: Mapping[str, str]) -> Self:
         """Read the parameters of a URL. Raises `ConfigError`."""
         texts = {
             name: given[name][:TEXT_LIMIT]
-            for name in ("view", "filter", "order", "open", "node")
+            for name in ("view", "filter", "order", "open", "node", "kind", "after")
             if name in given
         }
         try:

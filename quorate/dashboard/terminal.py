@@ -15,9 +15,9 @@ from .query import Query
 
 BAR = 30  # columns
 _STYLES = {
-    "green": ("ok", "running", "yes"),
-    "yellow": ("warning", "moving", "starting", "waiting", "unknown", "closed"),
-    "red": ("critical", "failing", "silent"),
+    "green": ("ok", "running", "scheduled", "yes"),
+    "yellow": ("warning", "moving", "starting", "waiting", "unknown", "retrying", "closed"),
+    "red": ("critical", "failing", "failed", "late", "silent"),
 }
 _STYLE_OF = {word: style for style, words in _STYLES.items() for word in words}
 _HEARD = {"yes": "y", "silent": "X", "closed": "!", "no link": ".", "unknown": "?"}
@@ -80,6 +80,10 @@ class Drawing:
         matching = f" that match {self._query.filter!r}" * bool(self._query.filter)
         kinds = f" ({placed(data['total'], data['partitions'])})" * bool(data["partitions"])
         yield text(f"{_range(data)}{kinds}{matching}, by {self._query.order}", "dim")
+        if keys := [f"{row['key']} ({row['class']})" for row in data.get("entities", {}).get("rows") or ()]:
+            yield text(
+                f"In the view of the entities: {', '.join(keys)}{', ...' * bool(data['entities']['next'])}"
+            )
 
     def _singleton(self, one: Row | None) -> Iterable[RenderableType]:
         if one is None:
@@ -94,6 +98,85 @@ class Drawing:
             ("*owner", lambda row: self._node(row["owner"])),
             (">fence", lambda row: row["fence"] or None),
             ("*reason", lambda row: row["reason"]),
+        )
+
+    def _jobs(self, data: Row) -> Iterable[RenderableType]:
+        if data["problem"]:
+            yield text(f"The jobs cannot be read now: {data['problem']}", "yellow")
+        if data["census"] is None:
+            return
+        if self._query.open:
+            yield self._job(data["open"]) if data["open"] else Text("This job does not exist any more.")
+            return
+        yield self._table(
+            data["rows"],
+            ("*job", lambda row: row["name"]),
+            ("*schedule", lambda row: row["schedule"]),
+            ("state", lambda row: _word(row["state"])),
+            ("last", lambda row: row["last_at"] and self._time(row["last_at"])),
+            ("result", lambda row: text(row["last_result"], "red" * (row["trouble"] == "failed"))),
+            (">took", lambda row: _seconds(row["last_duration_s"])),
+            ("next", lambda row: row["next_at"] and self._time(row["next_at"])),
+            cursor=self._cursor,
+        )
+        matching = f" that match {self._query.filter!r}" * bool(self._query.filter)
+        yield text(f"{_range(data)}{matching}, by {self._query.order}", "dim")
+
+    def _job(self, one: Row) -> RenderableType:
+        last = one["last_result"] and f"{self._time(one['last_at'])}, {one['last_result']}"
+        facts = {
+            "job": one["name"],
+            "schedule": one["schedule"],
+            "state": one["state"],
+            "problem": one["problem"],
+            "node": self._node(one["node"]),
+            "attempts": one["attempts"],
+            "next run": one["next_at"] and self._time(one["next_at"]),
+            "last run": last,
+            "took": _seconds(one["last_duration_s"]),
+            "error": one["last_error"],
+        }
+        return _facts({name: str(value).splitlines() for name, value in facts.items() if value})
+
+    def _entities(self, data: Row) -> Iterable[RenderableType]:
+        if self._query.open:
+            if data["open_problem"]:
+                yield text(data["open_problem"], "yellow")
+            if data["open"] or not data["open_problem"]:
+                yield self._entity(data["open"]) if data["open"] else Text("There is no such entity.")
+            return
+        yield from (text(problem, "yellow") for problem in (data["problem"], *data["missing"]) if problem)
+        if not data["classes"]:
+            yield Text("Counting..." if data["classes"] is None else "There are no entities.", "dim")
+            return
+        yield self._table(
+            data["classes"],
+            ("*class", lambda row: row["class"]),
+            (">entities", lambda row: "at least " * bool(row["missing"]) + f"{row['count']:,}"),
+            (">running", lambda row: f"{row['running']:,}"),
+            (">partitions", lambda row: f"{row['partitions']:,}"),
+        )
+        yield text("")
+        columns = ("*key", lambda row: row["key"]), ("*class", lambda row: row["class"])
+        yield self._table(data["rows"] or (), *columns, cursor=self._cursor)
+        matching = f" beginning with {self._query.filter!r}" * bool(self._query.filter)
+        found = "Looking for keys" if data["rows"] is None else counted(len(data["rows"]), "key")
+        yield text(found + matching + ", and more" * bool(data["next"]), "dim")
+
+    def _entity(self, one: Row) -> RenderableType:
+        state = ["hidden"] if one["state_hidden"] else (one["state"] or "nothing is saved").splitlines()
+        return _facts(
+            {
+                "entity": [f"{one['key']} ({one['class']})"],
+                "owner": [f"{self._node(one['owner']) or 'nobody'}, in partition {one['partition']}"],
+                "phase": [f"running with fence {one['fence']}" if one["running"] else "not running"],
+                "reminders": [
+                    f"{self._time(each['at'])} {each['name']} calls {each['method']}"
+                    for each in one["reminders"]
+                ],
+                "state": state
+                + [f"{one['omitted']:,} more values or rows are left out"] * bool(one["omitted"]),
+            }
         )
 
     def _nodes(self, data: Row) -> Iterable[RenderableType]:
@@ -179,13 +262,7 @@ class Drawing:
             "links": named(one["links"], one["link_count"]),
             "state": ["hidden, unless its class defines format_status"] if state is None else state,
         }
-        grid = Table.grid(padding=(0, 2))
-        grid.add_column(no_wrap=True, style="dim")
-        grid.add_column(overflow="fold")
-        for name, lines in facts.items():
-            if lines:
-                grid.add_row(name, Group(*map(text, lines)))
-        yield grid
+        yield _facts(facts)
 
     def _ring(self, data: Row) -> Iterable[RenderableType]:
         most = max([0.01, *(max(row["share"], row["fair_share"]) for row in data["rows"])])
@@ -297,6 +374,16 @@ class _Line:
             line = line[: width // 3] + "…" + line[width // 3 + 1 - width :]
         line.no_wrap = True
         yield line
+
+
+def _facts(facts: Mapping[str, Sequence[str]]) -> Table:
+    grid = Table.grid(padding=(0, 2))
+    grid.add_column(no_wrap=True, style="dim")
+    grid.add_column(overflow="fold")
+    for name, lines in facts.items():
+        if lines:
+            grid.add_row(name, Group(*map(text, lines)))
+    return grid
 
 
 def _word(word: str) -> Text:

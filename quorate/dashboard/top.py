@@ -28,6 +28,8 @@ _NAMES = {"\x1b[A": "k", "\x1bOA": "k", "\x1b[B": "j", "\x1bOB": "j", "\x1b[5~":
 _ENTER, _ESCAPE, _ERASE = ("\r", "\n"), "\x1b", ("\x7f", "\b")
 _HELP = {
     "singletons": "j k rows  enter open  < > pages  / filter  s order",
+    "jobs": "j k rows  enter open  < > pages  / filter  s order",
+    "entities": "j k rows  enter open  < first  > next page  / search",
     "nodes": "< > pages",
     "processes": "j k rows  enter open  n node  s order",
     "ring": "n node that leaves",
@@ -57,25 +59,29 @@ class Screen:
                 if key in _ERASE
                 else query.filter + key * key.isprintable()
             )
-            self._show(filter=typed, offset=0)
+            self._show(filter=typed, offset=0, after="")
             return
-        key, rows = _NAMES.get(key, key), data.get("rows", ())
+        key, rows = _NAMES.get(key, key), data.get("rows") or ()
         if key == "q":
             self.ended = True
         elif key in (" ", "p"):
             self.paused = not self.paused
         elif key in map(str, range(1, len(VIEWS) + 1)):
-            self._show(view=list(VIEWS)[int(key) - 1], filter="", order="", offset=0, open="", node="")
+            self._show(
+                view=list(VIEWS)[int(key) - 1], filter="", order="", offset=0, open="", node="", after=""
+            )
         elif key in ("j", "k"):
             self.cursor = max(0, min(len(rows) - 1, self.cursor + (1 if key == "j" else -1)))
         elif key in ("<", ">") and "offset" in data:
             offset = max(0, query.offset + (query.limit if key == ">" else -query.limit))
             self._show(offset=offset if offset < data["total"] else query.offset)
-        elif key in _ENTER and query.view in ORDERS and self.cursor < len(rows):
+        elif key in ("<", ">") and "next" in data:
+            self._show(after=(data["next"] or query.after) if key == ">" else "")
+        elif key in _ENTER and query.view in (*ORDERS, "entities") and self.cursor < len(rows):
             self._show(open=str(rows[self.cursor]["id"]), node=data.get("node", ""))
         elif key == _ESCAPE:
             self._show(open="")
-        elif key == "/" and query.view == "singletons":
+        elif key == "/" and query.view in ("singletons", "jobs", "entities"):
             self.typing = True
         elif key == "s" and query.view in ORDERS:
             self._show(order=_after(query.order, ORDERS[query.view]), offset=0)
@@ -85,7 +91,7 @@ class Screen:
 
     def __rich__(self) -> RenderableType:
         tabs = Text(" ").join(
-            Text(f" {number} {view} ", "reverse" if view == self.query.view else "")
+            Text(f"{number} {view}", "reverse" if view == self.query.view else "")
             for number, view in enumerate(VIEWS, 1)
         )
         keys = "esc back" if self.query.open else _HELP.get(self.query.view, "")
@@ -95,6 +101,11 @@ class Screen:
         if self.document is not None:
             body = [status(self.document), Text(), Drawing(self.document, self.query, self.cursor)]
         return Group(tabs, text(hint, "" if self.typing else "dim"), *body)
+
+    def room(self, height: int) -> int:
+        """How many rows fit into a terminal with so many lines."""
+        classes = self._data().get("classes") or ()
+        return max(1, min(200, height - FRAME_LINES - (len(classes) + 2) * bool(classes)))
 
     def _data(self) -> dict[str, Any]:
         current = self.document is not None and self.document["view"] == self.query.view
@@ -118,9 +129,7 @@ async def run(overview: Overview, query: Query, console: Console) -> None:
         while not screen.ended:
             pressed.clear()
             if not screen.paused:
-                asked = screen.query = replace(
-                    screen.query, limit=max(1, min(200, console.height - FRAME_LINES))
-                )
+                asked = screen.query = replace(screen.query, limit=screen.room(console.height))
                 document = await overview.read(asked)
                 if screen.query != asked:
                     continue

@@ -164,7 +164,9 @@ class Page:
         return self._opened
 
 
-def mounted(node: Node | None, *, user: User | None, hide_names: bool, **options: Any) -> Page:
+def mounted(
+    node: Node | None, *, user: User | None, hide_names: bool, show_states: bool = False, **options: Any
+) -> Page:
     """The page inside an application. See `quorate.asgi.dashboard`."""
 
     def overview(scope: Scope) -> Overview:
@@ -173,7 +175,7 @@ def mounted(node: Node | None, *, user: User | None, hide_names: bool, **options
             raise ConfigError("the page has no node: pass one to `dashboard`, or use `quorate.asgi.lifespan`")
         names = Names(own.runtime.entropy.token(16) if hide_names else None)
         create = partial(client_for, own=own, dial=own.admin_client)
-        return Overview(Peers(own.runtime.clock, create), [own.name], names)
+        return Overview(Peers(own.runtime.clock, create), [own.name], names, states=show_states)
 
     return Page(overview, user=user or (lambda request: "anybody"), **options)
 

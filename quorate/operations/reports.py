@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from inspect import isawaitable
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from quorate.consensus import RaftStore, Store, StoreError
 from quorate.consensus.engines.sql.store import SqlStore
@@ -16,14 +16,16 @@ from quorate.core import ConfigError, Links, LinkStats, NoProcess, ProcessNode
 from quorate.core.admin.server import Operation
 from quorate.core.links.heartbeat import SILENCE
 from quorate.core.processes.proxy import Proxy
+from quorate.core.values.packing import unpack
 from quorate.monitoring.health import Health
 from quorate.monitoring.vitals import Vitals
-from quorate.registry import Singletons
+from quorate.registry import Jobs, Singletons
 from quorate.registry.records.keys import decode_name
 
 from .inspection import find
 from .journal import Journal
 from .processes import Processes
+from .searches import EntitySearch, search_jobs
 
 log = logging.getLogger("quorate.node")
 
@@ -60,6 +62,8 @@ class Reports:
         self._vitals: dict[str, Any] = {}
         self._vitals_at = float("-inf")
         self._processes = processes = Processes(node)
+        self._jobs = Jobs(parts.store, parts.singletons, node.runtime.clock)
+        self._entities = entities = EntitySearch(node)
         operations: dict[str, Callable[..., Any]] = {
             "pulse": self._pulse,
             "cluster": self._cluster,
@@ -71,6 +75,10 @@ class Reports:
             "rank": processes.rank,
             "processes": processes.top,
             "process": processes.one,
+            "jobs": self._some_jobs,
+            "entity_counts": entities.counts,
+            "entity_keys": entities.keys,
+            "entity": entities.one,
             "act": self._act,
         }
         for name, operation in operations.items():
@@ -102,6 +110,7 @@ class Reports:
             "session": status.session if left_s else 0,
             "session_left_s": left_s,
             "voters": status.voters,
+            "searches": True,  # earlier versions know neither jobs nor entities
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
@@ -140,6 +149,11 @@ class Reports:
     async def _singletons(self, text: str, order: str, offset: int, limit: int, names: bool) -> object:
         return await self._survey.page(text, order, max(0, offset), min(limit, ROWS_LIMIT), names=names)
 
+    async def _some_jobs(
+        self, text: str, order: str, offset: int, limit: int, names: bool, open: bytes
+    ) -> object:
+        return await search_jobs(self._jobs, text, order, max(0, offset), min(limit, ROWS_LIMIT), names, open)
+
     def _running(self, names: list[bytes]) -> object:
         """`Survey.running` for each name, and the clock that its times are of."""
         rows = [
@@ -148,19 +162,29 @@ class Reports:
         return {"clock": self._node.runtime.clock.monotonic(), "rows": rows}
 
     async def _act(self, action: str, target: Any, to: str | None, who: str, why: str) -> object:
-        """Log an action of an operator, and carry it out. `target` is an encoded name, a pid as text, or None for this node."""
-        node, singletons = self._node, self._parts.singletons
+        """Log an action of an operator, and carry it out.
+
+        `target` is an encoded name, the id of a job, the class and key of an entity, a pid as text, or None for this node.
+        """
+        node, singletons, job = self._node, self._parts.singletons, None
+        if action.endswith("-job"):
+            target, job = cast("list[Any]", unpack(target))
         name = decode_name(target) if isinstance(target, bytes) else target or node.name
         if not (action + (to or "")).isprintable():
             raise ConfigError("the action or its node has an invalid name, so nothing was done")
-        log.warning(
-            "%s: %r asks to %s %r%s, because: %r", node.name, who, action, name, f" to {to}" * bool(to), why
-        )
+        more = f" {job!r}" * bool(job) + f" to {to}" * bool(to)
+        log.warning("%s: %r asks to %s %r%s, because: %r", node.name, who, action, name, more, why)
         match action:
             case "move" | "unpin":
                 await singletons.move(name, to)
             case "pause" | "resume":
                 await singletons.change(action, name)
+            case "run-job":
+                await self._jobs.run_now(name, job)
+            case "pause-job" | "resume-job" | "reset-job":
+                await getattr(self._jobs, action.removesuffix("-job"))(name, job)
+            case "delete-entity":
+                return await self._entities.delete(*target)
             case "cordon" | "uncordon":
                 singletons.cordoned = action == "cordon"
             case "drain":

@@ -30,6 +30,6 @@ export const age = known((s) => {
 
 export const time = known((at, now = at) => {
   const date = new Date(at * 1000);
-  const day = now - at > 12 * 3600 ? `${date.toLocaleDateString("en-US", { month: "short", day: "2-digit" })} ` : "";
+  const day = Math.abs(now - at) > 12 * 3600 ? `${date.toLocaleDateString("en-US", { month: "short", day: "2-digit" })} ` : "";
   return day + date.toLocaleTimeString("en-GB");
 });

@@ -4,13 +4,13 @@ import { confirmAction } from "./actions.js";
 import { drawCharts } from "./charts.js";
 import { h, update } from "./dom.js";
 import { time } from "./format.js";
-import { href, short } from "./parts.js";
+import { ROWS, href, short } from "./parts.js";
 import { Refused, follow, logIn, request } from "./stream.js";
-import { ROWS, VIEWS } from "./views.js";
+import { VIEWS } from "./views.js";
 
 const THEME = "quorate-theme";
 const TYPING_MS = 150;
-const KEYS = "1–7 views · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
+const KEYS = "1–9 views · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
 
 const $ = (selector) => document.querySelector(selector);
 const page = { place: { view: "now" }, settings: null, doc: null };
@@ -26,6 +26,7 @@ async function connect() {
   if (location.hash.startsWith("#token=")) await useToken();
   const [view, query] = location.hash.slice(1).split("?");
   page.place = { ...Object.fromEntries(new URLSearchParams(query)), view: Object.hasOwn(VIEWS, view) ? view : "now" };
+  page.question = VIEWS[page.place.view].question;
   drawFrame();
   if (document.hidden || paused) return;
   const broken = (error) => {
@@ -95,7 +96,7 @@ function go(changes) {
 }
 
 function filter(text) {
-  history.replaceState(null, "", href({ ...page.place, filter: text, offset: 0 })); // no entry in the history for each letter
+  history.replaceState(null, "", href({ ...page.place, filter: text, offset: 0, after: "" })); // no entry in the history for each letter
   setPaused(false);
 }
 
@@ -150,8 +151,9 @@ document.addEventListener("click", ({ target }) => {
 
 $("main").addEventListener("input", ({ target: { name, value } }) => {
   clearTimeout(typing);
+  const { view } = page.place;
   if (name === "node") go({ node: value, open: "" });
-  else typing = setTimeout(() => page.place.view === "singletons" && filter(value), TYPING_MS);
+  else typing = setTimeout(() => page.place.view === view && filter(value), TYPING_MS);
 });
 
 addEventListener("hashchange", () => setPaused(false));

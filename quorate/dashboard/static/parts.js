@@ -1,8 +1,10 @@
 // The pieces that several views are made of. `page` has the document, the settings, and the place: the view with its parameters.
+// It also has the question that the view answers.
 
 import { h } from "./dom.js";
 import { number } from "./format.js";
 
+export const ROWS = 25;
 const COLOURS = 8;
 const LEVELS = {
   ok: ["running", "joined", "started", "leads"],
@@ -16,6 +18,9 @@ export const nodeBadge = (row) => h(`span.badge.${row.level}`, row.state === "me
 export const short = (page, node) => page.doc.nodes[node] ?? node;
 export const card = (title, ...content) => h("section.card", title && h("h2", title), content);
 export const note = (...text) => h("p.note", text);
+
+export const heading = (page, ...tools) => h("div.heading", h("h1", page.question), h("div.tools", tools));
+export const search = (page, placeholder) => h("input", { type: "search", name: "filter", value: page.place.filter ?? "", placeholder, "aria-label": "Filter" });
 
 export function colourOf(page, node) {
   const index = Object.keys(page.doc.nodes).indexOf(node);

@@ -1,18 +1,20 @@
-// The seven views. Each turns the `data` of its document into elements, and answers one question.
+// The views. Each turns the `data` of its document into elements, and answers one question.
 
 import { chart } from "./charts.js";
 import { h } from "./dom.js";
+import { entities, matchingEntities } from "./entities.js";
 import { age, bytes, counted, number, percent, placed, seconds, time } from "./format.js";
+import { jobs } from "./jobs.js";
 import {
-  action, badge, card, colourOf, facts, figure, href, levelOf, link, measured, nodeBadge, nodeChoice, nodeName, note, orders, pager, panel,
-  short, table,
+  ROWS, action, badge, card, colourOf, facts, figure, heading, href, levelOf, link, measured, nodeBadge, nodeChoice, nodeName, note,
+  orders, pager, panel, search, short, table,
 } from "./parts.js";
-
-export const ROWS = 25;
 
 export const VIEWS = {
   now: { title: "Now", question: "Is it broken, and since when?", draw: now },
   singletons: { title: "Singletons", question: "Where is it, who had it, and why did it move?", draw: singletons },
+  jobs: { title: "Jobs", question: "Did it run, and when will it run again?", draw: jobs },
+  entities: { title: "Entities", question: "Where is this key, and what does it hold?", draw: entities },
   nodes: { title: "Nodes", question: "Which one is sick?", draw: nodes },
   processes: { title: "Processes", question: "What is stuck?", draw: processes },
   ring: { title: "Ring", question: "Is the load even, and what would move?", draw: ring },
@@ -20,9 +22,7 @@ export const VIEWS = {
   drain: { title: "Before you drain", question: "What would happen without this node?", draw: drain },
 };
 
-const heading = (page, ...tools) => h("div.heading", h("h1", VIEWS[page.place.view].question), h("div.tools", tools));
-
-function now(page, { census, nodes, events }) {
+function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
   const count = (state, label, level) => {
     const [all, partitions] = [census.states[state], census.partition_states?.[state] ?? 0];
     const shown = figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `and ${counted(partitions, "partition")}`);
@@ -46,6 +46,9 @@ function now(page, { census, nodes, events }) {
       h("div.dim", placed(row.owned, row.partitions)),
       row.problem && h("div.problem", row.problem),
     );
+  const sum = (field) => classes.reduce((all, one) => all + one[field], 0);
+  const troubles = ["failed", "late"].filter((trouble) => ofJobs?.[trouble]).map((trouble) => `${number(ofJobs[trouble])} ${trouble}`);
+  const least = classes?.some((one) => one.missing.length) ? "≥ " : "";
   return [
     heading(page),
     h(
@@ -55,6 +58,8 @@ function now(page, { census, nodes, events }) {
       count("waiting", "without an owner", "warning"),
       count("failing", "failing", "critical"),
       count("paused", "paused", ""),
+      ofJobs?.jobs > 0 && h("a", { href: "#jobs" }, figure("jobs", number(ofJobs.jobs), troubles.length ? "critical" : "", troubles.join(", "))),
+      classes?.length > 0 && h("a", { href: "#entities" }, figure("entities", least + number(sum("count")), "", `${number(sum("running"))} running`)),
     ),
     h(
       "div.split",
@@ -82,14 +87,14 @@ function singletons(page, data) {
     selected: (row) => row.id === open,
     empty: filter ? "No singleton matches the filter." : "There are no singletons here.",
   });
-  const search = h("input", { type: "search", name: "filter", value: filter, placeholder: "Name, node or state", "aria-label": "Filter" });
   return [
-    heading(page, search, orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
+    heading(page, search(page, "Name, key, node or state"), orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
     h(
       open ? "div.split.open" : "div",
       card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`)),
       open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
     ),
+    matchingEntities(page, data.entities),
   ];
 }
 

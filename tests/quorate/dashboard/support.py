@@ -39,13 +39,19 @@ class Broken(Singleton[int], name="Broken"):
 
 class Operator:
     def __init__(
-        self, sim: Simulation, names: Names | None = None, *, seed: str = "a", viewer: str = VIEWER
+        self,
+        sim: Simulation,
+        names: Names | None = None,
+        *,
+        seed: str = "a",
+        viewer: str = VIEWER,
+        states: bool = False,
     ) -> None:
         self.sim = sim
         self.viewer = viewer
         node = sim.node(viewer)
         self.peers = Peers(node.runtime.clock, node.admin_client)
-        self.overview = Overview(self.peers, [sim.full(seed)], names)
+        self.overview = Overview(self.peers, [sim.full(seed)], names, states=states)
 
     async def read(self, view: str = "now", **settings: Any) -> Document:
         """Read a view half a second later, as the page would. The document went through JSON."""
@@ -83,11 +89,19 @@ class Operator:
         await self.sim.run_for(1)
 
 
-def operated(test: Callable[[Simulation, Operator], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+Test = Callable[[Simulation, Operator], Coroutine[Any, Any, None]]
+
+
+def operating(*more: type) -> Callable[[Test], Callable[[], None]]:
+    """Like `operated`, with further exports."""
+    return lambda test: operated(test, *more)
+
+
+def operated(test: Test, *more: type) -> Callable[[], None]:
     """Make a test of `async def test(sim, operator)`."""
 
     async def main() -> None:
-        exports = [Ledger, Device, Broken]
+        exports = [Ledger, Device, Broken, *more]
         async with Simulation(
             seed=1, nodes=[*VOTERS, VIEWER], members=1, exports=exports, start=False
         ) as sim:

@@ -1,25 +1,37 @@
-"""`quorate ui` in Chromium, beside three real processes. With `SCREENSHOTS=docs/images`, it makes the pictures of the manual."""
+"""`quorate ui` in Chromium, beside three real processes. With `SCREENSHOTS=docs/images`, it makes the pictures of the manual.
+
+With `ALL_SCREENSHOTS=FOLDER`, it also pictures each view, light and dark, wide and narrow.
+"""
 
 import asyncio
 import os
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from playwright.async_api import Page, async_playwright, expect
+from playwright.async_api import Page, ViewportSize, async_playwright, expect
 
+from quorate import Node
+from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import VIEWS
+from quorate.dashboard.shop import CARTS, COURIERS, Shop
 from quorate.demo.workload import Demo
 from quorate.jepsen_like.real.cluster import RealCluster
+from tests import servers
 from tests.jepsen_like.report.test_browser import BROWSER
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
+ALL_SCREENSHOTS = os.environ.get("ALL_SCREENSHOTS")
 WAIT_MS = 60_000
+JOBS = 3
+ENTITIES = CARTS + COURIERS
+VIEWPORT: ViewportSize = {"width": 1200, "height": 680}
 
 pytestmark = [
     pytest.mark.long,
@@ -30,16 +42,45 @@ expect.set_options(timeout=WAIT_MS)
 
 
 @dataclass
-class Scene:
-    cluster: RealCluster
-    leader: str
-    command: asyncio.subprocess.Process
-    link: str
+class Tab:
     page: Page
-    errors: list[str]
 
-    async def says(self, text: str) -> None:
-        await expect(self.page.locator("#status p")).to_contain_text(text)
+    async def says(self, *parts: str) -> None:
+        """Wait until the sentence at the top has these parts, in this order."""
+        await expect(self.page.locator("#status p")).to_contain_text(
+            re.compile(".*".join(map(re.escape, parts)))
+        )
+
+    async def act(self, button: str, confirmed: str, result: str = "done") -> None:
+        page = self.page
+        await page.click(f"aside button:text('{button}')")
+        await page.fill("[name=why]", "a test")
+        await expect(page.locator("dialog .danger")).to_be_disabled()
+        await page.fill("[name=confirmed]", confirmed)
+        await page.keyboard.press("Enter")
+        await expect(page.locator("dialog [role=alert]")).to_contain_text(result)
+        await page.click("dialog button:text('Close')")
+
+    async def search(self, text: str) -> None:
+        await self.page.fill("[name=filter]", text)
+        await self.page.keyboard.press("Enter")
+
+    async def fits(self, name: str) -> None:
+        """Check that the page needs no scrolling sideways, whether it is wide or narrow."""
+        for width in (360, 1366):
+            await self.page.set_viewport_size({"width": width, "height": 768})
+            await self.page.wait_for_function(
+                "width => document.documentElement.scrollWidth <= width", arg=width
+            )
+            for scheme in ("dark", "light") if ALL_SCREENSHOTS else ():
+                await self.page.emulate_media(color_scheme=scheme)
+                await self.page.screenshot(
+                    path=f"{ALL_SCREENSHOTS}/{name}-{width}-{scheme}.png", full_page=True
+                )
+        assert await self.page.locator(".scroll").evaluate_all(
+            "all => all.every(one => one.scrollWidth <= one.clientWidth)"
+        ), name
+        await self.page.set_viewport_size(VIEWPORT)
 
     async def view(self, view: str) -> None:
         await self.page.keyboard.press(str(list(VIEWS).index(view) + 1))
@@ -51,6 +92,14 @@ class Scene:
             await self.page.screenshot(path=Path(SCREENSHOTS, f"{name}.png"))
 
 
+@dataclass
+class Scene(Tab):
+    cluster: RealCluster
+    leader: str
+    command: asyncio.subprocess.Process
+    link: str
+
+
 async def next_link(command: asyncio.subprocess.Process) -> str:
     assert command.stdout is not None
     await command.stdout.readuntil(b"http://")
@@ -58,40 +107,35 @@ async def next_link(command: asyncio.subprocess.Process) -> str:
 
 
 @asynccontextmanager
-async def scene(*options: str) -> AsyncIterator[Scene]:
-    """The command knows only the leader."""
-    async with playground() as cluster, async_playwright() as playwright:
+async def scene(*options: str, store: str = "raft") -> AsyncIterator[Scene]:
+    """The command knows only the leader, or only the database."""
+    async with playground(store) as cluster, async_playwright() as playwright:
         assert await cluster.until(cluster.leader, 60)
         leader = str(cluster.leader())
+        where = (
+            ("--node", cluster.context.full(leader))
+            if store == "raft"
+            else ("--store", cluster.store.address(leader))
+        )
         command = await asyncio.create_subprocess_exec(
-            *(
-                sys.executable,
-                "-W",
-                "error",
-                "-m",
-                "quorate",
-                "ui",
-                "--node",
-                cluster.context.full(leader),
-                "--port",
-                "0",
-                *options,
-            ),
+            *(sys.executable, "-W", "error", "-m", "quorate", "ui", *where, "--port", "0", *options),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env=os.environ | {"QUORATE_COOKIE": cluster.cookie},
+            env=os.environ | ({"QUORATE_COOKIE": cluster.cookie} if store == "raft" else {}),
         )
         try:
             link = await next_link(command)
             browser = await playwright.chromium.launch(executable_path=BROWSER)
-            page = await browser.new_page(viewport={"width": 1200, "height": 680})
+            page = await browser.new_page(viewport=VIEWPORT)
             page.set_default_timeout(WAIT_MS)
             errors: list[str] = []
             page.on("console", lambda message: errors.append(message.text))
             page.on("pageerror", lambda error: errors.append(str(error)))
             await page.goto(link)
-            found = Scene(cluster, leader, command, link, page, errors)
-            await found.says(f"3 of 3 voters; {COUNTERS} singletons, all owned")
+            found = Scene(page, cluster, leader, command, link)
+            await found.says(
+                f"{COUNTERS + JOBS} singletons and {ENTITIES} entities in", f"all owned; {JOBS} jobs"
+            )
             yield found
             assert errors == []
             command.terminate()  # with a tab that is still open
@@ -109,7 +153,7 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() 
             other = next(node for node in one.cluster.machines if node != name)
             busy = asyncio.create_task(keep_busy(one.cluster, print, restart_s=1000))
             await one.cluster.machines[name].kill()
-            await one.says(f"2 of 3 voters; {COUNTERS} singletons, all owned; {name} lost")
+            await one.says("2 of 3 voters", "all owned", f"{name} lost")
             await one.view("now")
             await expect(page.locator(".events")).to_contain_text(f"moved from {name} to")
             await one.picture("now")
@@ -132,12 +176,12 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() 
             await expect(page.locator(".grid .mark.critical")).to_have_count(4)  # two links, from both ends
             await one.picture("nodes")
             await one.cluster.heal()
-            await one.says(f"3 of 3 voters; {COUNTERS} singletons, all owned")
+            await one.says("3 of 3 voters", "all owned")
 
-            await page.set_viewport_size({"width": 360, "height": 700})
+            await page.evaluate("delete document.documentElement.dataset.theme")
             for view in VIEWS:
                 await one.view(view)
-                assert await page.evaluate("document.documentElement.scrollWidth") <= 360, view
+                await one.fits(view)
             busy.cancel()
 
     asyncio.run(main())
@@ -151,24 +195,22 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link() -> None:
             await one.says("The connection to the server is lost")
             one.command.send_signal(signal.SIGCONT)
             await one.cluster.context.on(one.leader, Demo.read, [name])
-            await one.says(f"{COUNTERS + 1} singletons, all owned")
+            await one.says(f"{COUNTERS + JOBS + 1} singletons", "all owned")
 
             await one.view("singletons")
             await page.keyboard.press("/")
             await page.keyboard.type("<img")
             await expect(page.locator("tbody td.name")).to_have_text([name])
             await page.click("tbody td:nth-child(2)")
-            await page.click("aside button:text('Pause')")
-            await page.fill("[name=why]", "a test")
-            await expect(page.locator("dialog .danger")).to_be_disabled()
-            await page.fill("[name=confirmed]", name)
-            await page.keyboard.press("Enter")
-            await one.says("1 paused")
-            await expect(page.locator("dialog")).to_contain_text("done")
+            await one.act("Pause", name)
+            await one.says("1 singleton paused")
             assert any("asks to pause" in machine.log() for machine in one.cluster.machines.values())
 
             await page.reload()  # the session and the place are kept
             await expect(page.locator("aside .badge")).to_have_text("paused")
+            await page.goto(page.url.partition("#")[0] + "#entities?filter=user-7")
+            await page.click("#view-entities td.name")
+            await expect(page.locator("aside")).to_contain_text("Hidden, because it may hold private data")
             await one.view("processes")
             await page.click("tbody td.name >> nth=0")
             await expect(page.locator("aside")).to_contain_text("Supervision")
@@ -183,5 +225,94 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link() -> None:
             await one.view("now")
             await page.goto(await next_link(one.command))  # a new link in a tab that shows something
             await one.view("ring")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("store", ["raft", "sqlite", "postgresql"])
+def test_jobs_are_steered_and_entities_are_found_shown_and_deleted(store: str) -> None:
+    async def jobs(one: Scene) -> None:
+        page, name = one.page, "invoices/send"
+        await one.view("jobs")
+        await expect(page.locator("tbody tr", has_text="prices/fetch")).to_contain_text("ok")
+        await page.click(f"td.name >> text={name}")
+        await one.act("Run now", name)
+        await one.says(f"{JOBS} jobs, 1 failed ({name})")
+        await expect(page.locator("#status")).not_to_have_class("ok")
+        await expect(page.locator("aside pre")).to_contain_text("the mail server does not answer")
+        await one.fits(f"job-{store}")
+        if store == "raft":
+            await one.picture("jobs")
+        for button, state in (("Pause", "paused"), ("Resume", "failed"), ("Reset", "scheduled")):
+            await one.act(button, name)
+            await expect(page.locator("aside .badge")).to_have_text(state)
+
+    async def entities(one: Scene) -> None:
+        page, key = one.page, "<img src=x>/ü"
+        await one.view("entities")
+        await expect(page.locator("tbody tr")).to_have_count(25)
+        first = await page.locator("td.name").first.inner_text()
+        await page.click(".pager >> text=Next")
+        await expect(page.locator("td.name").first).not_to_have_text(first)
+        await page.click(".classes >> text=Courier")
+        await expect(page.locator("tbody tr")).to_have_count(COURIERS)
+
+        await one.cluster.context.on(one.leader, Shop.fill_cart, key, "</pre><b>Zoë</b>", {})
+        await one.view("singletons")
+        await one.search("<img")
+        await expect(page.locator("td.name")).to_have_text([key])
+        await page.click("td.name")
+        await expect(page.locator("aside pre")).to_contain_text('"customer": "</pre><b>Zoë</b>"')
+        await expect(page.locator("main img, main b")).to_have_count(0)
+        await one.says(f"{ENTITIES + 1} entities")
+        await one.act("Delete", key, "is deleted")
+        await expect(page.locator("aside")).to_contain_text("There is no such entity")
+        await one.says(f"{ENTITIES} entities")
+
+        await one.search("user-1")
+        await expect(page.locator("td.name")).to_have_count(11)
+        await page.click("td.name >> nth=0")
+        await expect(page.locator("aside")).to_contain_text(
+            re.compile("user-1.*Fence.*expire.*Customer 1", re.DOTALL)
+        )
+        await one.fits(f"entity-{store}")
+        if store == "raft":
+            await one.picture("entities")
+
+    async def main() -> None:
+        async with scene("--actions", "--show-states", store=store) as one:
+            await jobs(one)
+            await entities(one)
+            for view in VIEWS if store != "raft" else ():
+                await one.view(view)
+                await one.fits(f"{view}-{store}")
+
+    if store == "postgresql":
+        servers.program("postgres")
+    asyncio.run(main())
+
+
+def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack, async_playwright() as playwright:
+            url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
+            for app in ["payments-worker"] * 4 + ["storefront-web"] * 4:
+                node = await stack.enter_async_context(Node(f"{app}@127.0.0.1", store=url, timing=timing))
+                await node.ready()
+            command = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "quorate", "ui", "--store", url, "--port", "0"),
+                stdout=asyncio.subprocess.PIPE,
+            )
+            stack.push_async_callback(command.communicate)
+            stack.callback(command.kill)
+            browser = await playwright.chromium.launch(executable_path=BROWSER)
+            page = await browser.new_page(viewport=VIEWPORT)
+            await page.goto(await next_link(command))
+            one = Tab(page)
+            await one.says("8 nodes on sqlite")
+            await one.view("nodes")
+            await expect(page.locator(".grid tbody .node")).to_have_text([re.compile(r"^[a-z-]+:\d+$")] * 8)
+            await expect(page.locator(".badge")).to_have_text(["up"] * 8)
+            await one.fits("eight-nodes")
 
     asyncio.run(main())

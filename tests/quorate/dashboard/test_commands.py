@@ -58,6 +58,7 @@ def test_mistakes_are_one_line_each(capsys: pytest.CaptureFixture[str]) -> None:
             (["top", "rings"], USAGE, "there is no view 'rings'"),
             (["top", "ring", "--order", "name"], USAGE, "cannot be ordered"),
             (["ui", "--demo", "--node", nowhere], USAGE, "its own nodes"),
+            (["ui", "--show-states", "--hide-names"], USAGE, "also hides states"),
         ):
             assert command(arguments) == code
             (line,) = [line for line in capsys.readouterr().err.splitlines() if line.startswith("quorate:")]

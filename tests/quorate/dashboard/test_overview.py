@@ -257,7 +257,7 @@ async def test_pages_and_filters_cover_all_singletons_whatever_their_kind(
         "Zoë",
         *(f"ledger/{number:02d}" for number in range(20)),
     ]
-    assert "21 singletons and 1 partition of entities, all owned" in await operator.says()
+    assert "21 singletons and 1 entity in 1 partition, all owned" in await operator.says()
     for text, count in (("LEDGER/1", 10), ("zoË", 1), ("running", 22), ("nothing", 0)):
         assert (await operator.data("singletons", filter=text))["total"] == count
 

@@ -44,6 +44,8 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
     expected = {
         "now": "b was lost: its session ended",
         "singletons": "fence phase since restarts mailbox saved",
+        "jobs": "job schedule state last result took next",
+        "entities": "There are no entities.",
         "nodes": "node state role version owned loop fsync behind skew session",
         "processes": "class status mailbox loop memory",
         "ring": "If a node joins:",
@@ -67,10 +69,10 @@ async def test_the_keys_page_sort_filter_and_open(sim: Simulation, operator: Ope
     assert "1-2 of 2 that match 'ledger/1'" in await terminal.shows("/ledger/1q\x7f\n")
     assert "ledger/11  Ledger  running" in await terminal.shows("jjj\n")
     assert "of 2" in await terminal.shows("\x1b")
-    await terminal.shows("4")
+    await terminal.shows("6")
     assert "hidden, unless its class defines format_status" in await terminal.shows("\n")
-    assert "drain a" in await terminal.shows("7") and "drain b" in await terminal.shows("n")
-    await terminal.shows("5")
+    assert "drain a" in await terminal.shows("9") and "drain b" in await terminal.shows("n")
+    await terminal.shows("7")
     assert "If a leaves" in await terminal.shows("n")
     assert not terminal.screen.ended
     terminal.screen.press("q")

@@ -37,7 +37,7 @@ async def mounted(**options: Any) -> AsyncIterator[tuple[quorate.Node, httpx.Asy
     app = FastAPI()
     page: Any = quorate.asgi.dashboard(**options)
     app.mount("/ops", page)
-    async with quorate.Node("a@127.0.0.1", cookie=COOKIE) as node:
+    async with quorate.Node("a@127.0.0.1", cookie=COOKIE, exports=[Diary]) as node:
         await node.ready()
 
         async def served(scope: Any, receive: Any, send: Any) -> None:
@@ -116,6 +116,9 @@ async def test_invalid_requests_are_told_what_is_wrong() -> None:
             "view=singletons&open=76c1",
             "view=processes&open=²",
             "view=drain&node=x",
+            "view=jobs&open=zz",
+            "view=entities&open=ff00ff&after=ff00ff&kind=x&filter=(",
+            "view=entities&open=446961727900ff&after=446961727900ff",
         ):
             assert (await client.get(f"/ops/view?{query}")).status_code == 200
         for body in (b"", b"[]", b'{"action": 1}', b'{"why": "\\ud800"}', b"[" * 10_000, b"{}"):
@@ -124,9 +127,29 @@ async def test_invalid_requests_are_told_what_is_wrong() -> None:
         assert (await client.get("/ops/static/%2e%2e/web.py")).status_code == 404
 
 
-def test_actions_cannot_be_allowed_without_a_login() -> None:
-    with pytest.raises(quorate.ConfigError, match="needs user="):
-        quorate.asgi.dashboard(actions=True)
+@pytest.mark.parametrize("wish", ["actions", "show_states"])
+def test_actions_and_states_cannot_be_allowed_without_a_login(wish: str) -> None:
+    options: dict[str, Any] = {wish: True}
+    with pytest.raises(quorate.ConfigError, match=f"{wish}=True needs user="):
+        quorate.asgi.dashboard(**options)
+
+
+class Diary(quorate.Durable, name="Diary"):
+    def write(self, text: str) -> None:
+        self.state["text"] = text
+
+
+@pytest.mark.parametrize("options", [{}, {"show_states": True}])
+def test_a_mounted_page_shows_a_state_only_if_it_is_told_to(options: dict[str, bool]) -> None:
+    async def main() -> str:
+        async with mounted(user=lambda request: "ada", **options) as (node, client), asyncio.timeout(60):
+            await node.entity(Diary, "bob").call(Diary.write, "a secret")
+            query = {"view": "entities", "open": b"Diary\0bob".hex()}
+            while not (found := await client.get("/ops/view", params=query)).json()["data"]["open"]:  # noqa: ASYNC110 -- as a browser does
+                await asyncio.sleep(0.05)
+            return found.text
+
+    assert ("a secret" in asyncio.run(main())) == bool(options)
 
 
 @run
