@@ -201,6 +201,7 @@ def dashboard(
     actions: bool = False,
     hide_names: bool = False,
     label: str = "",
+    show_states: bool = False,
 ) -> Application:
     """Return the operator's page as an ASGI application to mount. Needs `pip install 'quorate[ui]'`.
 
@@ -211,7 +212,8 @@ def dashboard(
       the page sees it. The dependencies of a FastAPI application do not apply to what is mounted in it.
     * `hosts`: the names under which the page is opened, besides `localhost`.
     * `actions`: allow moves, drains and the like. Each is logged with the user and the reason, so this needs `user`.
-    * `hide_names`: show aliases instead of the names of singletons and processes.
+    * `hide_names`: show aliases instead of the names of singletons, jobs, entities and processes.
+    * `show_states`: show the states of entities. They may hold private data, so this needs `user`.
     * `label`: shown at the top, such as "production".
 
     Raises `ConfigError`.
@@ -220,6 +222,17 @@ def dashboard(
         from .dashboard.web import mounted
     except ImportError as error:
         raise ConfigError(f"the page needs more packages: pip install 'quorate[ui]' ({error})") from error
-    if actions and user is None:
-        raise ConfigError("actions=True needs user=, a function that returns who is logged in")
-    return mounted(node, user=user, hosts=hosts, actions=actions, hide_names=hide_names, label=label)
+    if (actions or show_states) and user is None:
+        wish = "actions" if actions else "show_states"
+        raise ConfigError(f"{wish}=True needs user=, a function that returns who is logged in")
+    if show_states and hide_names:
+        raise ConfigError("hide_names=True also hides states, so it cannot be used with show_states=True")
+    return mounted(
+        node,
+        user=user,
+        hosts=hosts,
+        actions=actions,
+        hide_names=hide_names,
+        show_states=show_states,
+        label=label,
+    )

@@ -17,6 +17,7 @@ import typer
 from quorate.core import AdminClient, ConfigError, Runtime, sleep
 from quorate.core.runtime.real import real_runtime
 from quorate.dashboard.names import Names
+from quorate.dashboard.node_names import node_called
 from quorate.dashboard.overview import Document, Overview
 from quorate.dashboard.peers import PATIENCE_S, Peers
 from quorate.dashboard.query import VIEWS, Query
@@ -39,9 +40,7 @@ Nodes = Annotated[
         metavar="NODE",
     ),
 ]
-HideNames = Annotated[
-    bool, typer.Option("--hide-names", help="Show aliases instead of the names of singletons and processes.")
-]
+HideNames = Annotated[bool, typer.Option("--hide-names", help="Show aliases instead of names and keys.")]
 
 
 def ui(
@@ -56,6 +55,9 @@ def ui(
         bool, typer.Option("--actions", help="Allow moves, drains and the like. Default: read-only.")
     ] = False,
     hide_names: HideNames = False,
+    show_states: Annotated[
+        bool, typer.Option("--show-states", help="Show the states of entities, which may hold private data.")
+    ] = False,
     label: Annotated[
         str, typer.Option(help="Shown at the top, to tell clusters apart: production, staging.")
     ] = "",
@@ -73,6 +75,8 @@ def ui(
         raise ConfigError(f"the page needs more packages: pip install 'quorate[ui]' ({error})") from error
     if demo and (nodes or access.store):
         raise ConfigError("--demo starts its own nodes, so it cannot be used with --node or --store")
+    if show_states and hide_names:
+        raise ConfigError("--hide-names also hides states, so it cannot be used with --show-states")
     if actions:  # if no other node can be reached, this command's own one logs them
         logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     runtime = real_runtime()
@@ -105,14 +109,18 @@ def ui(
             peers = Peers(runtime.clock, lambda address: AdminClient(runtime, address, cluster.cookie))
             busy = asyncio.create_task(keep_busy(cluster, _say))
             try:
-                await show(aclosing(Overview(peers, names, _names(runtime, hide_names))), port)
+                await show(aclosing(Overview(peers, names, _names(runtime, hide_names), states=True)), port)
             finally:
                 busy.cancel()
                 await asyncio.gather(busy, return_exceptions=True)
 
     async def main() -> None:
         free = await _free_port(runtime, HOST, port)
-        await (show_demo(free) if demo else show(_overview(runtime, nodes, access, hide_names), free))
+        await (
+            show_demo(free)
+            if demo
+            else show(_overview(runtime, nodes, access, hide_names, states=show_states), free)
+        )
 
     run(main())
 
@@ -127,11 +135,16 @@ def top(
         ),
     ] = "",
     filter: Annotated[
-        str, typer.Option(help="List singletons with this in their name or node, or in this state.")
+        str,
+        typer.Option(
+            help="List singletons or jobs with this in their name or node, or in this state; or keys that begin with it."
+        ),
     ] = "",
     order: Annotated[
         str,
-        typer.Option(help="Of singletons: changed, name or state. Of processes: mailbox, time or memory."),
+        typer.Option(
+            help="Of singletons: changed, name or state. Of jobs: state, next or name. Of processes: mailbox, time or memory."
+        ),
     ] = "",
     limit: Annotated[int, typer.Option(min=1, max=200, help="How many rows to print.")] = 25,
     once: Annotated[
@@ -153,9 +166,11 @@ def top(
     runtime, console = real_runtime(), output.console()
 
     async def main() -> None:
-        async with _overview(runtime, nodes, access, hide_names, ONCE_S if once else PATIENCE_S) as overview:
+        async with _overview(
+            runtime, nodes, access, hide_names, ONCE_S if once else PATIENCE_S, states=True
+        ) as overview:
             document = await _first(overview, query)
-            if of and of not in (*document["nodes"], *document["nodes"].values()):
+            if of and node_called(of, document["nodes"]) is None:
                 raise CommandFailed(
                     f"there is no node {of!r}; the cluster has {output.some_names(list(document['nodes'])) or 'none'}"
                 )
@@ -179,6 +194,8 @@ async def _overview(
     access: Access,
     hide_names: bool,
     patience_s: float = PATIENCE_S,
+    *,
+    states: bool = False,
 ) -> AsyncIterator[Overview]:
     dial = partial(AdminClient, runtime, cookie=await connect.cookie_of(access), tls=access.tls())
     names, chosen = _names(runtime, hide_names), connect.chosen_node(None, access)
@@ -187,7 +204,9 @@ async def _overview(
 
         async with observing(access) as own:
             peers = Peers(runtime.clock, partial(client_for, own=own, dial=dial), patience_s)
-            async with aclosing(Overview(peers, [own.name], names, observer=own.name)) as overview:
+            async with aclosing(
+                Overview(peers, [own.name], names, observer=own.name, states=states)
+            ) as overview:
                 yield overview
         return
     addresses = split(list(nodes or [chosen or ""]))
@@ -196,7 +215,8 @@ async def _overview(
     create = partial(client_for, own=None, dial=dial)
     for address in addresses:
         create(address)  # raises `ConfigError` for an invalid one
-    async with aclosing(Overview(Peers(runtime.clock, create, patience_s), addresses, names)) as overview:
+    peers = Peers(runtime.clock, create, patience_s)
+    async with aclosing(Overview(peers, addresses, names, states=states)) as overview:
         yield overview
 
 
