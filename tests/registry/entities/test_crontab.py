@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate import cron
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.objects.crontab import doubt_about, time_after
 
 TUESDAY = datetime(2023, 11, 14, 22, 13, tzinfo=UTC).timestamp()
@@ -89,6 +90,22 @@ def test_an_expression_that_may_mean_other_times_gets_a_warning_with_the_next_th
     clear = ["*/2 * * * * *", "* * * * * *", "0 3 * * * ?", "0 0 3 * * mon", "0 30 9 * * *", "@daily"]
     for expression in [*clear, "*/60 */24 * * *", "0, 30 3 * * *"]:
         assert doubt_about(expression, "UTC", TUESDAY) is None, expression
+
+
+def test_the_owner_of_a_job_logs_that_warning_once(caplog: pytest.LogCaptureFixture) -> None:
+    @cron("0 3 * * * *", name="doubtful")
+    async def doubtful() -> None: ...
+
+    @cron("*/2 * * * * *", name="clear")
+    async def clear() -> None: ...
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[doubtful, clear]) as sim:
+            await sim.run_for(10)
+
+    simulate(main)
+    [warning] = [line for line in caplog.messages if "cron expression" in line]
+    assert warning.startswith("the job doubtful: the next times")
 
 
 def test_an_unknown_zone_is_refused_with_a_similar_one() -> None:
