@@ -111,6 +111,9 @@ class Entities(Generic[S]):
     def __repr__(self) -> str:
         return f"Entities({self._identity()})"
 
+    def __aiter__(self) -> AsyncGenerator[Any, None]:
+        return self.keys()
+
     def _coverage(self) -> Coverage:
         return Coverage(self._catalog, self._identity(), self._timeout_s)
 

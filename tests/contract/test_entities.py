@@ -150,7 +150,7 @@ def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_
 
     async def story(sim, node):
         chats = node.entities(Chat)
-        *keys, late = [key for key in range(5000) if node.singletons.partition_of(Chat, key).number == 5]
+        *keys, late = [key for key in range(15_000) if node.singletons.partition_of(Chat, key).number == 5]
         for key in [*keys, late]:
             await node.entity(Chat, key).call(Chat.say, "hello")
         assert await chats.delete(keys.pop(0))

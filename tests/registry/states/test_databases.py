@@ -429,7 +429,7 @@ def test_entities_that_the_release_has_stored_are_listed_shown_and_deleted(kind,
     async def main():
         async with running(url) as node:
             entities = node.entities(Ledger)
-            assert {key async for key in entities.keys(prefix="")} == {"ada", 7}
+            assert {key async for key in entities} == {"ada", 7}
             assert (await entities.show(7)).state == {"accounts": AFTER}
             [counted] = await node.admin.run("entity_classes", True)
             assert (counted["class"], counted["count"], node.singletons.partitions()) == ("ledger", 2, [])
