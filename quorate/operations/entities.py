@@ -1,7 +1,7 @@
 """What a node does for `quorate entities` and for the operator's page. Classes are given by name, and keys as text (`literals.py`)."""
 
 from collections.abc import Callable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from math import inf
 from typing import Any
 
@@ -16,8 +16,8 @@ from quorate.registry.records.keys import decode_name, encode_prefix, partition_
 
 PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
 STATE_BYTES = 1024 * 1024
-COUNTED_S = 5.0  # between two counts for the page, at least ...
-RESTS = 50  # ... and so many times as long as the last one took
+COUNTED_S = 5.0  # between two counts for the page, at least
+PARTITION_S, KEY_S = 0.01, 0.0005  # of that pause, for each that was counted: some 40 times its cost
 NUMBER_BYTES = 2  # of the partition in a cursor
 
 
@@ -44,16 +44,13 @@ class EntityOperations:
         return None if self._counts is None else [one | age for one in self._counts]
 
     async def _count_again(self) -> None:
-        began = self._clock.monotonic()
+        work_s = 0.0
         try:
-            counts = await self._count()
-        except QuorateError:  # the age of the last counts shows it
-            self._due = self._clock.monotonic() + COUNTED_S
-            return
-        now = self._clock.monotonic()
-        waited = any(one["missing"] for one in counts)  # that took no work
-        self._counts, self._counted_at = counts, now
-        self._due = now + max(COUNTED_S, (1 if waited else RESTS) * (now - began))
+            with suppress(QuorateError):  # the age of the last counts shows it
+                self._counts, self._counted_at = await self._count(), self._clock.monotonic()
+                work_s = sum(one["partitions"] * PARTITION_S + one["count"] * KEY_S for one in self._counts)
+        finally:
+            self._due = self._clock.monotonic() + max(COUNTED_S, work_s)
 
     async def _classes(self, fresh: Any) -> object:
         return [one | {"age_s": 0.0} for one in await self._count()] if fresh else self.last_counts()

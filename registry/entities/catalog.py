@@ -143,9 +143,12 @@ class Catalog:
         """An entity may start, save and stop meanwhile. So this looks at those that run both first and last."""
         shard, found = await self._own_shard(name, anyway=anyway), Lowest(prefix, after)
 
-        async def add_states() -> None:
+        async def add_states() -> bool:
+            seen = False
             async for some in self._stores.key_pages(name):
                 found.add(some)
+                seen = seen or bool(some)
+            return seen
 
         await self._add_running(shard, found)
         async for some in slices(await self._reminders(name), AT_ONCE):
@@ -161,9 +164,10 @@ class Catalog:
         shard = await self._own_shard(name, anyway=anyway)
         parts: dict[bytes, bytes] = {}
 
-        async def load() -> None:
+        async def load() -> bool:
             nonlocal parts
             parts = await self._stores.states.load(name, key)
+            return bool(parts)
 
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
         problem = await self._read_states(name, shard, load)
@@ -226,9 +230,12 @@ class Catalog:
             await asyncio.sleep(0)
 
     async def _read_states(
-        self, name: bytes, shard: Shard | None, read: Callable[[], Awaitable[None]]
+        self, name: bytes, shard: Shard | None, read: Callable[[], Awaitable[bool]]
     ) -> str:
-        """Await `read()` if the partition may have stored states. Returns why they cannot be read, or ""."""
+        """If the partition may have stored states, await `read()`, which says whether it has found any.
+
+        Returns why they cannot be read, or "".
+        """
         states, stored = self._stores.states, Stored.decode(self.site.store.peek(STORED + name).value)
         inherited = self._stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
         if not stored.store and not inherited:
@@ -240,13 +247,12 @@ class Catalog:
             )
 
         async def attempt() -> str:
-            if await states.fence(name) is None:
-                lost = f"the state store ({states.name}) has lost the states. To go on, run `quorate accept-states`"
-                return lost if stored.store and not stored.only_read else ""
             try:
-                await read()
+                found = await read()
             except StateUnavailable as error:
                 return str(error)
+            if not found and stored.store and not stored.only_read and await states.fence(name) is None:
+                return f"the state store ({states.name}) has lost the states. To go on, run `quorate accept-states`"
             return ""
 
         # An owner makes one call at a time to its state store.

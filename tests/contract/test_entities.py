@@ -221,8 +221,43 @@ def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answ
         for incomplete in (listed(chats), chats.show(1), anext(chats.each(Chat.length))):
             with pytest.raises(quorate.IncompleteListing):
                 await incomplete
+        database.down, database.fences, database.parts = False, {}, {}
+        with pytest.raises(quorate.IncompleteListing, match="has lost the states"):
+            await chats.count()
 
     on_client(story, Chat, states=database)
+
+
+def test_the_stored_keys_of_an_owner_that_cannot_be_reached_come_before_the_error():
+    async def story(sim, node):
+        keys, found = list(range(10)), []
+        await asyncio.gather(*(node.entity(Chat, key).call(Chat.say, "hello") for key in keys))
+        cut_off = {one.name.number for one in node.singletons.partitions() if one.owner == sim.full("n3")}
+        sim.cut("n2", "n3")
+
+        async def list_all():
+            async for key in sim.node("n2").entities(Chat):
+                found.append(key)  # noqa: PERF401 -- the error comes last
+
+        with pytest.raises(quorate.IncompleteListing, match=r"n3\S* has not answered") as raised:
+            await sim.start("n2", list_all())
+        assert (sorted(found), raised.value.found, {*raised.value.missing}) == (keys, len(keys), cut_off)
+
+    on_client(story, Chat)
+
+
+def test_the_count_for_the_page_never_waits_and_follows_changes():
+    async def story(sim, node):
+        assert await node.admin.run("entity_classes", False) is None
+        for key in range(2):
+            await node.entity(Chat, key).call(Chat.say, "hello")
+            await asyncio.sleep(10)
+            await node.admin.run("entity_classes", False)
+            await asyncio.sleep(1)
+            [counted] = await node.admin.run("entity_classes", False)
+            assert (counted["class"], counted["count"], counted["missing"]) == ("chat", key + 1, [])
+
+    on_client(story, Chat)
 
 
 def test_stored_entities_are_listed_while_no_node_exports_their_class():
