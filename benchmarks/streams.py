@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from rich.console import Console
@@ -80,7 +81,9 @@ async def call(ref: quorate.Ref[Any]) -> float:
     return (time.perf_counter() - began) * 1e6
 
 
-async def by_turns(systems: dict[str, Callable[[], Awaitable[float]]], turns: int, rest_s: float) -> dict[str, list[float]]:
+async def by_turns(
+    systems: dict[str, Callable[[], Awaitable[float]]], turns: int, rest_s: float
+) -> dict[str, list[float]]:
     """For each round, the median of so many turns. A first round warms up."""
     rounds: dict[str, list[float]] = {system: [] for system in systems}
     for _ in range(1 + ROUNDS):
@@ -106,10 +109,18 @@ async def rows(share: int) -> list[Row]:
         for what, one in refs.items():
             ref = one.within(LIMIT_S)
             await ref.call(Source.token)
-            rates = await by_turns({"quorate": partial(streamed, ref, count), "cast": partial(cast, ref, count)}, 1, 0)
-            found += [measured(f"small items from {what}", system, "/s", some) for system, some in rates.items()]
-            times = await by_turns({"quorate": partial(first_item, ref), "call": partial(call, ref)}, FIRSTS // share, REST_S)
-            found += [measured(f"the first item from {what}", system, "µs", some) for system, some in times.items()]
+            rates = await by_turns(
+                {"quorate": partial(streamed, ref, count), "cast": partial(cast, ref, count)}, 1, 0
+            )
+            found += [
+                measured(f"small items from {what}", system, "/s", some) for system, some in rates.items()
+            ]
+            times = await by_turns(
+                {"quorate": partial(first_item, ref), "call": partial(call, ref)}, FIRSTS // share, REST_S
+            )
+            found += [
+                measured(f"the first item from {what}", system, "µs", some) for system, some in times.items()
+            ]
     return found
 
 
@@ -117,7 +128,5 @@ def run(share: int = 1) -> list[Row]:
     return quorate.run(rows(share)) or []
 
 
-if __name__ == "__main__":
-    from benchmarks import streams  # so that the classes have the names that the other nodes know
-
-    show(streams.run(*map(int, sys.argv[1:2])), Console())
+if __name__ == "__main__":  # imported again, so that the classes have the names that the other nodes know
+    show(import_module(MODULE).run(*map(int, sys.argv[1:2])), Console())

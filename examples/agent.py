@@ -135,7 +135,9 @@ def application(letter: str, port: int, seconds: float) -> FastAPI:
             yield "event: done\ndata:\n\n"
 
         headers = {"Cache-Control": "no-store"}
-        if (origin := request.headers.get("origin", "")) in [f"http://{request.url.hostname}:{one}" for one in ports]:
+        if (origin := request.headers.get("origin", "")) in [
+            f"http://{request.url.hostname}:{one}" for one in ports
+        ]:
             headers["Access-Control-Allow-Origin"] = origin
         return StreamingResponse(events(), media_type="text/event-stream", headers=headers)
 
@@ -145,7 +147,13 @@ def application(letter: str, port: int, seconds: float) -> FastAPI:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("node", choices="abc")
-    parser.add_argument("port", nargs="?", type=int, default=9101, help="port of node a (9101); HTTP is 100 higher")
-    parser.add_argument("--seconds", type=float, default=4.0, help="how long each tool takes, and ten words (4)")
+    parser.add_argument(
+        "port", nargs="?", type=int, default=9101, help="port of node a (9101); HTTP is 100 higher"
+    )
+    parser.add_argument(
+        "--seconds", type=float, default=4.0, help="how long each tool takes, and ten words (4)"
+    )
     given = parser.parse_args()
-    uvicorn.run(application(given.node, given.port, given.seconds), port=given.port + 100 + "abc".index(given.node))
+    uvicorn.run(
+        application(given.node, given.port, given.seconds), port=given.port + 100 + "abc".index(given.node)
+    )
