@@ -26,6 +26,7 @@ from . import (
     simulation,
     singletons,
     startup,
+    streams,
 )
 from .links import comparison as links
 from .sql import comparison as sql
@@ -44,6 +45,7 @@ BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
     "objects": singletons.objects,
     "keyed": keyed.run,
     "entities": entities.run,
+    "streams": streams.run,
     "calls": calls.run,
     "simulation": simulation.run_all,
     "linear": linear.run,

@@ -89,17 +89,14 @@ def test_turns_do_not_fork_and_only_the_interrupted_step_is_repeated(tmp_path: P
     with recipe("One owner", tmp_path) as reader:
         reader.type("python agent.py")
         reader.wait(lambda: reader.read("terminal").count("ready") >= 2)
-        answers = re.findall(r"after turn\d: (.*)", reader.type("ask.py trip turn2"))
-        first, second = sorted(answers, key=len)
-        assert second in ("flight booked, car booked", "car booked, flight booked") and second.startswith(
-            first
-        )
-        answer = reader.type("kill -9")
-        assert f"after turn3: {second}, train booked, hotel booked, dinner booked\n" in answer
+        reader.wait(lambda: "Uvicorn running" in reader.read("terminal"))
+        answers = sorted(re.findall(r"turn\d: (.*)", reader.type("ask turn2")))
+        assert answers in (["1. flight booked", "2. car booked"], ["1. car booked", "2. flight booked"])
+        assert "turn3: 3. train booked 4. hotel booked 5. dinner booked\n" in reader.type("kill -9")
         steps = reader.look("tail", lambda out: True)
         assert column(steps, 3) == [f"trip/turn3/{number}" for number in (0, 1, 1, 2)]
         assert len(owners(steps)) == 2
-        reader.type("kill $a")
+        reader.type("kill $web")
 
 
 def test_users_of_two_servers_see_each_line_once_while_the_room_moves(tmp_path: Path) -> None:

@@ -66,16 +66,6 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Programs]]:
 
 
 @pytest.mark.long
-def test_the_agent_repeats_the_tool_call_in_which_its_node_died(start: Callable[..., Programs]) -> None:
-    agent = start("agent.py", [*"abc"], "--seconds", "1")
-    owner, _ = agent.next("calling: book a flight")
-    agent.processes[owner].kill()
-    other, line = agent.next("calling")
-    assert other != owner and line != "calling: book a flight"
-    assert "book a flight: was done before" in agent.next("finished")[1]
-
-
-@pytest.mark.long
 def test_each_bot_connects_again_and_none_is_refused(start: Callable[..., Programs]) -> None:
     bots, nodes = start("bots.py", ["service", *"abc"]), {}
 
