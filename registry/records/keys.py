@@ -11,6 +11,7 @@
     sf/<name>  why it does not start                      in the session of the node that tries
     sh/<name>  its last owner, and missing states         durable, written by owners
     sj/<name>  the records of its periodic jobs           durable; see `job_records.py`
+    sq/<name>  a command waits to change those records    in the session of the command's node
     sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte;
                also the states that wait for their `reconcile` (see `shards/merges.py`)
@@ -48,6 +49,7 @@ CHECKPOINTS = b"sc/"
 FAILURES = b"sf/"
 HISTORIES = b"sh/"
 JOBS = b"sj/"
+COMMANDS = b"sq/"
 NEW_FENCES = b"sn/"
 ENTITIES = b"se/"
 IDENTITIES = b"si/"

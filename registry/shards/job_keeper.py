@@ -5,16 +5,17 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from quorate.consensus import Compare, KeyValue
-from quorate.core import DecodeError
+from quorate.core import DecodeError, sleep
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.objects.schedule import Schedule, job_id
 from quorate.registry.records.job_records import JobRecord, decode_both, encode_jobs, undeclared
-from quorate.registry.records.keys import JOBS, decode_name
+from quorate.registry.records.keys import COMMANDS, JOBS, decode_name
 
 from .lease import GuardedRecord, Lease, Write, revision_of
 
 BEFORE_S = 0.001
+YIELD_S, LOOK_S = 1.0, 0.02  # for how long the owner waits for a command, and how often it looks
 
 
 class JobKeeper:
@@ -33,6 +34,7 @@ class JobKeeper:
         self._jobs = jobs
         self._exists = exists
         self._record = GuardedRecord(JOBS + name, self._site.store.peek(JOBS + name).value)
+        self._yielded_to = 0  # the revision of the last request of a command
         self._decoded: tuple[KeyValue | None, dict[str, JobRecord]] = None, {}
 
     def get(self, job: str) -> JobRecord | None:
@@ -96,9 +98,18 @@ class JobKeeper:
             value = encode_jobs(records, self._for_earlier_releases(records)) if records else None
             return None if value == (last and last.value) else Write(value, guards=guards)
 
+        await self._after_commands()
         self._latest()
         if not await self._lease.persist(partial(self._record.write, self._lease, write)):
             raise ClaimLost(decode_name(self._name), self._lease.fence)
+
+    async def _after_commands(self) -> None:
+        """Let a command write first, if it has asked for that. It may have been cancelled, so each request is waited for only once."""
+        site, key = self._site, COMMANDS + self._name
+        asked, until = revision_of(site.store.peek(key).value), site.now() + YIELD_S
+        while asked != self._yielded_to and site.store.peek(key).value is not None and site.now() < until:
+            await sleep(site.clock, LOOK_S)
+        self._yielded_to = asked
 
     def _for_earlier_releases(self, records: Mapping[str, JobRecord]) -> dict[str, float]:
         """Up to which time each job has run. Their nodes repeat a run that is not included."""

@@ -5,7 +5,7 @@ import builtins
 from collections.abc import Callable
 from dataclasses import replace
 
-from quorate.consensus import Get, KeyValue, Put, Store, unchanged
+from quorate.consensus import Delete, Get, KeyValue, Op, Put, Store, unchanged
 from quorate.core import Clock
 from quorate.registry.errors import SingletonError
 from quorate.registry.names.registration import term_of
@@ -19,7 +19,7 @@ from quorate.registry.records.job_records import (
     scheduled_key,
 )
 from quorate.registry.records.job_statuses import JobStatus, statuses_in
-from quorate.registry.records.keys import JOBS, SCHEDULED, encode_name, encode_prefix
+from quorate.registry.records.keys import COMMANDS, JOBS, SCHEDULED, encode_name, encode_prefix
 
 from .service import Singletons
 
@@ -128,12 +128,17 @@ class Jobs:
     async def _write(
         self, item: KeyValue | None, job: str | None, change: Callable[[JobRecord], JobRecord]
     ) -> KeyValue | None:
-        """Try again as long as the owner writes in between."""
+        """If the owner has written in between, ask it to wait, and try again. It may otherwise always be first."""
         while item is not None:
             records, earlier = decode_both(item.value)
             records |= {name: change(record) for name, record in records.items() if job in (None, name)}
-            put = Put(item.key, encode_jobs(records, earlier))
-            result = await self._store.txn([unchanged(item.key, item.mod_revision)], [put], [Get(item.key)])
+            then: builtins.list[Op] = [Put(item.key, encode_jobs(records, earlier))]
+            else_: builtins.list[Op] = [Get(item.key)]
+            if item.key.startswith(JOBS):
+                waits = COMMANDS + item.key.removeprefix(JOBS)
+                then.append(Delete(waits))
+                else_.append(Put(waits, b"", self._store.session.id))
+            result = await self._store.txn([unchanged(item.key, item.mod_revision)], then, else_)
             item = result.results[0]
             if result.succeeded:
                 break

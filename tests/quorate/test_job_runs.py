@@ -415,3 +415,24 @@ def test_jobs_are_listed_in_pages_and_a_command_names_what_is_wrong(monkeypatch:
             assert await node.jobs.list("a") == []
 
     simulate(main)
+
+
+@pytest.mark.parametrize("leads", [True, False], ids=["owner leads", "owner follows"])
+def test_a_command_gets_through_although_the_owner_writes_without_a_break(leads: bool) -> None:
+    runs: list[float] = []
+    kind = singleton(quorate.every(0.0001, missed="all"), runs)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, exports=[kind]) as sim:
+            await sim.run_for(3)
+            first, second = (name for name in sim.names if name != sim.leader())
+            owner = sim.full(sim.leader() if leads else first)
+            await sim.start(second, sim.node(second).singletons.get(Name(kind, "w"), pin=owner))
+            while not runs:
+                await sim.run_for(0.01)
+            before = len(runs)
+            (status,) = await asyncio.wait_for(sim.start(second, sim.node(second).jobs.pause("w")), 1)
+            await sim.run_for(0.2)
+            assert status.state == "paused" and len(runs) < before + 20
+
+    simulate(main)
