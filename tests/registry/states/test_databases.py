@@ -437,3 +437,21 @@ def test_entities_that_the_release_has_stored_are_listed_shown_and_deleted(kind,
             assert [(one.key, one.value) async for one in entities.each(Ledger.read)] == [("ada", AFTER)]
 
     run(main())
+
+
+def test_entities_whose_states_are_in_etcd_are_listed_and_deleted(tmp_path):
+    async def main():
+        async with Members(tmp_path / "etcd", 1) as etcd:
+            async with running(None, store=etcd.address) as node:
+                for key in ("ada", 7):
+                    await node.entity(Ledger, key).within(60).call(Ledger.put, **BEFORE)
+            async with running(None, store=etcd.address) as node:
+                entities = node.entities(Ledger, timeout_s=60)
+                assert {key async for key in entities} == {"ada", 7}
+                assert await entities.delete(7)
+                assert (await entities.count(), (await entities.show("ada")).state) == (
+                    1,
+                    {"accounts": BEFORE},
+                )
+
+    run(main())
