@@ -16,7 +16,7 @@ from typing import Any
 
 import msgpack
 
-from quorate.core import Code, Codec, DecodeError, slices
+from quorate.core import Code, Codec, DecodeError, pack, slices
 from quorate.registry.objects.versions import Versioned, unmarked, version_of
 from quorate.registry.records.keys import decode_name
 
@@ -91,7 +91,7 @@ def _extension(code: int, data: bytes) -> object:
             return {"$type": name, "value": value}
         case _, body:
             try:
-                return str(_CODEC.decode(msgpack.packb(msgpack.ExtType(code, data)), limited=False))
+                return str(_CODEC.decode(pack(msgpack.ExtType(code, data)), limited=False))
             except DecodeError:  # such as a reference, which needs a node
                 return {"$type": f"extension {code}", "value": body}
 

@@ -6,7 +6,7 @@ The built-in databases check for that in the transaction of each read and write.
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Any
+from typing import cast
 
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
@@ -76,8 +76,8 @@ class Adapted(CheckedStore):
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self.name = store.name
-        method: Any = getattr(store, "entity_keys", None)
-        self.entity_keys: EntityKeys | None = method if callable(method) else None
+        method = getattr(store, "entity_keys", None)
+        self.entity_keys = cast("EntityKeys", method) if callable(method) else None
 
     async def fence(self, owner: bytes) -> Fence | None:
         return await self._store.fence(owner)

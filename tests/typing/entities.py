@@ -27,4 +27,4 @@ async def all_entities(node: Node) -> None:
     async for title in chats.each(Chat.title):
         assert_type(title.value, str)
     chats.each(Chat.length, 1)  # type: ignore[call-overload]
-    chats.each(Other.ping)  # type: ignore[arg-type]
+    chats.each(Other.ping)  # type: ignore[call-overload]
