@@ -174,8 +174,8 @@ MUTANTS = (
     Mutant(
         "a state loaded before the fence is raised",
         "states/owned.py",
-        '        await states.save(self.name, b"", fence := self._fence(era), {})\n',
-        '        fence = self._fence(era)\n        if last is None:\n            await states.save(self.name, b"", fence, {})\n',
+        '        await states.save(self.name, b"", fence, {})\n',
+        '        if last is None:\n            await states.save(self.name, b"", fence, {})\n',
         first="states/test_durable.py::test_a_late_write_of_an_earlier_owner_is_refused",
     ),
     Mutant(

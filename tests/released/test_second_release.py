@@ -22,6 +22,8 @@ NODES = ("n1", "n2", "n3")
 
 
 async def check_durable(node):
+    listed = [key async for key in node.entities(Cart, timeout_s=60) if key != "armed"]
+    assert sorted(listed, key=repr) == sorted(KEYS, key=repr)
     assert await state_of(node, Cart, "durable") == filled("durable")
     for key in KEYS:
         assert await node.entity(Cart, key).within(60).call(Cart.get) == filled(key)
@@ -30,6 +32,8 @@ async def check_durable(node):
 async def check_saved(node, written):
     await check_checkpoints(node, written["fences"])
     await check_durable(node)
+    plain = [key async for key in node.entities(Plain)]
+    assert [plain.count(key) for key in KEYS] == [1] * len(KEYS)
     for key in KEYS:
         assert await state_of(node, Shared, ("shared", key)) == Books(key)
         assert await node.entity(Plain, key).call(Plain.get) == Books(key)
