@@ -36,7 +36,7 @@ class JobLedger(Ledger):
     def take_over(self, state: list[int] | None) -> None:
         super().take_over(state)
         self._background.cancel()
-        self._idle_since = dict.fromkeys((AT_MOST_ONCE, SKIPS), self.process.time())
+        self._idle_since: dict[str, float] = dict.fromkeys((AT_MOST_ONCE, SKIPS), self.process.time())
 
     async def run(self) -> None:
         await self._work()
