@@ -1,7 +1,7 @@
 """`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import aclosing
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -111,7 +111,7 @@ class Entities(Generic[S]):
     def __repr__(self) -> str:
         return f"Entities({self._identity()})"
 
-    def __aiter__(self) -> AsyncGenerator[Any, None]:
+    def __aiter__(self) -> AsyncIterator[Any]:
         return self.keys()
 
     def _coverage(self) -> Coverage:
