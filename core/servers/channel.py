@@ -2,7 +2,7 @@
 
     consumer                                       producer
     Inlet ── a call with `opening` ──────────────> Outlet
-          <─ the reply, with the first batch ─────
+          <─ the reply, with the first item ──────
           <─ batches; the last one has the end ───
           ── credits ────────────────────────────>
 
@@ -18,7 +18,7 @@ Invariants:
 Messages are lists, to which a later version may append fields:
 
     opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes
-    reply    node, creation and serial of the outlet, whether items are encoded, the first batch. None: there are no items
+    reply    node, creation and serial of the outlet, whether later items are encoded, the first item. None: there are no items
     batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error)
     credit   the position and the bytes at which the outlet has to wait
 """
@@ -153,15 +153,21 @@ class Outlet(_End):
         self._batch_ends_bytes, self._batch_ends_s = 0, 0.0
         self._outbox: deque[Batch] = deque()  # batches that wait for room in the send queue
         self._retry: asyncio.Task[None] | None = None
-        # Two turns later, so that a first item does not wait for the monitor.
-        kernel.loop.call_soon(kernel.loop.call_soon, self._watch, context=self.context)
+        # Three turns later, so that a first item does not wait for the monitor, and a short stream needs none.
+        soon = kernel.loop.call_soon
+        soon(soon, soon, self._watch, context=self.context)
 
     def is_wanted(self) -> bool:
         """Whether the consumer may still be there."""
-        return not self.kernel.has_ended(self._other)
+        return self._other.node != self.kernel.name or not self.kernel.has_ended(self._other)
 
     def put(self, item: object) -> bool:
         """Add an item. Returns whether the producer has to `pause` now. Raises `EncodeError` and `TooLarge`."""
+        if not self._opened:  # the reply encodes it
+            self._opened, me = True, self.pid
+            self.position += 1
+            self.opener.reply([me.node, me.creation, me.serial, self._copies, item])
+            return True
         kernel = self.kernel
         if self._copies:
             item = kernel.codec.encode(item, "item")
@@ -169,11 +175,6 @@ class Outlet(_End):
         else:
             self._bytes += getsizeof(item, 0)
         self.position += 1
-        if not self._opened:
-            self._opened, me = True, self.pid
-            first = [self.position - 1, self._bytes, [item], None]
-            self.opener.reply([me.node, me.creation, me.serial, self._copies, first])
-            return True
         batch, now = self._batch, kernel.clock.monotonic()
         if not batch:
             self._batch_ends_s = now + BATCH_S
@@ -188,7 +189,8 @@ class Outlet(_End):
 
     async def pause(self) -> None:
         """Let the loop send the items, and wait for credit. If the consumer takes nothing within its timeout, the stream breaks."""
-        self._flush()
+        if self._batch:
+            self._flush()
         await asyncio.sleep(0)
         limit_s = self._timeout_s and self._timeout_s * (1 + 1 / CREDIT_SHARE)
         while not self.over and (self.position >= self._limit or self._bytes >= self._limit_bytes):
@@ -304,6 +306,7 @@ class Inlet(_End):
         "_credit_at_bytes",
         "_credit_at_s",
         "_encoded",
+        "_encodes",
         "_ended",
         "_owner",
         "_taken_bytes",
@@ -319,7 +322,7 @@ class Inlet(_End):
         self.stalled = False
         self._batches: deque[Batch] = deque()
         self._ended: Any = None  # what follows `items`, as in a batch
-        self._encoded = False
+        self._encoded = self._encodes = False  # `items` are; the outlet does
         self._taken_bytes = self._batch_bytes = 0  # up to `items`, and including them
         owner = CURRENT_PID.get()
         self._owner: MonitorRef | None = None
@@ -344,9 +347,9 @@ class Inlet(_End):
         """Raises `DecodeError`."""
         if reply is None:
             self._ended = []
-        elif type(reply) is list and list(map(type, reply[:5])) == _REPLY and _is_batch(reply[4]):
-            self._other, self._encoded = Pid(*reply[:3]), reply[3]
-            self._unpack(reply[4])  # later batches may have overtaken it
+        elif type(reply) is list and len(reply) >= 5 and list(map(type, reply[:4])) == _REPLY:
+            self._other, self._encodes = Pid(*reply[:3]), reply[3]
+            self.items.append(reply[4])
         else:
             raise DecodeError(f"invalid reply to the opening of the stream of {self.what}").with_outcome(
                 "unknown"
@@ -426,7 +429,7 @@ class Inlet(_End):
         position, size_bytes, items, end = batch[:4]
         if position == self.position or (position < 0 and isinstance(end, Exception)):
             self.items.extend(items)
-            self._batch_bytes, self._ended = size_bytes, end
+            self._batch_bytes, self._ended, self._encoded = size_bytes, end, self._encodes
         else:
             self._ended = NodeDown(
                 f"item {self.position} of the stream of {self.what} was lost with the link to {self._other.node}, so the outcome is unknown"
@@ -456,7 +459,7 @@ class Inlet(_End):
         self._credit_at_s = self.kernel.clock.monotonic() + (self._timeout_s or math.inf) / CREDIT_SHARE
 
 
-_REPLY = [str, int, int, bool, list]
+_REPLY = [str, int, int, bool]
 
 
 def _is_batch(value: Any) -> bool:

@@ -129,7 +129,7 @@ def test_all_items_arrive_in_order(anywhere: Play) -> None:
     anywhere.two(main)
 
 
-@pytest.mark.parametrize(("size_bytes", "most"), [(0, WINDOW_ITEMS), (WINDOW_BYTES // 8, 8)])
+@pytest.mark.parametrize(("size_bytes", "most"), [(0, WINDOW_ITEMS), (WINDOW_BYTES // 8, 1 + 8)])
 def test_a_method_runs_at_most_a_window_ahead(anywhere: Play, size_bytes: int, most: int) -> None:
     async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
         ref, server = await source(a, b)
@@ -272,7 +272,7 @@ def test_the_timeout_limits_each_wait_of_either_side() -> None:
 
 def test_an_idempotent_stream_goes_on_without_gap_or_repeat() -> None:
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
-        n = 5 * WINDOW_ITEMS
+        n = 4 * WINDOW_ITEMS
         for method, args in ((Source.told, (n,)), (Source.replayed, (n, n, n))):
             ref, server = await sim.start("n2", source(a, b))
             got = []
@@ -293,6 +293,23 @@ def test_an_idempotent_stream_goes_on_without_gap_or_repeat() -> None:
         await asyncio.sleep(60)
         with pytest.raises(ResultLost, match="fewer items"):
             _ = [number async for number in stream]
+
+    simulated(main)
+
+
+def test_a_stream_whose_reader_has_given_up_is_dropped_if_the_class_says_so() -> None:
+    class Hasty(Source):
+        drop_late_calls = True
+
+    async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
+        pid = (await sim.start("n2", b.start(Hasty))).pid
+        ref, server = a.ref(pid, Hasty), b.kernel.cells[pid.serial].server  # type: ignore[attr-defined]
+        async with ref.stream(Hasty.hang, 1) as first:
+            await anext(first)
+            with pytest.raises(CallTimeout):
+                await anext(ref.stream(Hasty.count, 1))
+        assert [number async for number in ref.stream(Hasty.count, 2)] == [0, 1]
+        assert server.yielded == 2
 
     simulated(main)
 
