@@ -154,7 +154,7 @@ class Outlet(_End):
         self._outbox: deque[Batch] = deque()  # batches that wait for room in the send queue
         self._retry: asyncio.Task[None] | None = None
         # Three turns later, so that a first item does not wait for the monitor, and a short stream needs none.
-        soon = kernel.loop.call_soon
+        soon: Any = kernel.loop.call_soon
         soon(soon, soon, self._watch, context=self.context)
 
     def is_wanted(self) -> bool:
