@@ -176,6 +176,7 @@ def streaming(name: str, method: Callable[..., Items]) -> Callable[..., Coroutin
         producer = Producer(cell, outlet)
         await producer.run(server._quorate_items(items, method, producer))
 
+    vars(serve)["_quorate_streams"] = True
     return serve
 
 

@@ -29,7 +29,7 @@ from quorate.registry.states.owned import Pending
 from .kept_replies import KeptReplies
 from .reminders import Unsaved
 from .singleton import LastSave, Singleton
-from .stored_state import CURRENT_MESSAGE, Message, StoredState, without_views
+from .stored_state import CURRENT_MESSAGE, SAVE_S, Message, StoredState, without_views
 from .versions import Versioned, require_readable, unmarked
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -142,7 +142,8 @@ class Durable(Singleton[Any]):
         await self.state._written()
 
     async def _quorate_items(self, items: Items, method: object, producer: Producer) -> Items:
-        state, message, cell = self.state, CURRENT_MESSAGE.get(), self._quorate_cell
+        state, message, clock = self.state, CURRENT_MESSAGE.get(), self._quorate_cell.kernel.clock
+        save_at = clock.monotonic() + SAVE_S
         saves = not hasattr(method, "_quorate_yields_unsaved")
         concurrent = hasattr(method, "_quorate_reentrant")
         assert message is not None
@@ -152,11 +153,19 @@ class Durable(Singleton[Any]):
             async for item in items:
                 state._changing.pop(message, None)
                 copy = without_views(item)
-                if saves and concurrent and state._changing and cell.current_request() is not None:
-                    await state._saved_by_next_write()  # the changes of that message belong together
-                elif saves:
-                    await state._saved()
+                if saves:
+                    await (self._quorate_saved_beside() if concurrent else state._saved())
+                elif (
+                    not state._changing and clock.monotonic() >= save_at
+                ):  # a timer may never find the state whole
+                    save_at = clock.monotonic() + SAVE_S
+                    state._write()
                 yield copy
+
+    def _quorate_saved_beside(self) -> Awaitable[None]:
+        """Save for a reentrant stream. The changes of a message that is in progress belong together, so it decides when."""
+        midway = self.state._changing and self._quorate_cell.current_request() is not None
+        return self.state._saved_by_next_write() if midway else self.state._saved()
 
     async def _quorate_upgrade(self, stored: StoredState) -> None:
         version = stored._version()
@@ -226,10 +235,12 @@ class _Process:
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
     told = getattr(method, "_quorate_raises", ())
+    beside = hasattr(method, "_quorate_reentrant") and hasattr(method, "_quorate_streams")
 
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
-        return await _saved(server.state, _run(method, server, args, kwargs), told)
+        save = server._quorate_saved_beside if beside else None
+        return await _saved(server.state, _run(method, server, args, kwargs), told, None, save)
 
     return saving
 
@@ -264,6 +275,7 @@ async def _saved(
     work: Awaitable[Any],
     told: tuple[type[Exception], ...] = (),
     message: Message | None = None,
+    save: Callable[[], Awaitable[None]] | None = None,
 ) -> Any:
     """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
     CURRENT_MESSAGE.set(message := message or Message())
@@ -277,6 +289,6 @@ async def _saved(
         state._end(message, completed=replies)
         try:
             if replies:
-                await state._saved()
+                await (save or state._saved)()
         except told as error:  # the process cannot go on, because its state is not that of the store
             raise Unsaved(error) from error

@@ -51,6 +51,18 @@ class Counter(quorate.Durable):
             await asyncio.sleep(STEP_S)
         yield self.pid.node
 
+    @quorate.reentrant
+    async def linger(self):
+        yield "begun"
+        await asyncio.sleep(2)
+
+    @quorate.yields_unsaved
+    async def always_midway(self):
+        for number in range(1000):
+            self.state["last"] = number
+            await asyncio.sleep(STEP_S)
+            yield number
+
     async def transfer(self, midway):
         try:
             yield "begun"
@@ -110,6 +122,14 @@ async def test_each_item_is_saved_unless_the_method_opts_out(stage, method):
     saved = await stage.ask("read")
     lost = {key: items[-1] > saved[key].get("last", -1) for key, items in got.items()}
     assert lost == stage.all_are(method == "count_quickly")
+
+
+@on_stage(Counter)
+async def test_a_method_that_opts_out_is_saved_about_a_second_later(stage):
+    _, readers = await begin(stage, "always_midway", items=30)
+    stage.sim.kill(FIRST)
+    await readers
+    assert all(state["last"] >= 15 for state in (await stage.ask("read")).values())
 
 
 @pytest.mark.parametrize("event", ["kill", "move"])
@@ -183,6 +203,16 @@ async def test_a_reentrant_stream_does_not_save_half_of_another_message(stage):
     assert got == stage.all_are([stage.sim.full(FIRST)])
     await stage.each(lambda one: read(stage, one, "count", 1, got={}))
     assert not any(await readers)
+
+
+@on_stage(Counter)
+async def test_the_end_of_a_reentrant_stream_does_not_save_half_of_another_message(stage):
+    _, readers = await begin(stage, "linger", items=1)
+    calls = asyncio.ensure_future(stage.ask("halves"))
+    await stage.sim.run_for(3)
+    stage.sim.kill(FIRST)
+    await asyncio.gather(calls, readers)
+    assert await stage.ask("read") == stage.all_are({})
 
 
 class Feed(quorate.GenServer):
