@@ -9,9 +9,10 @@ from collections.abc import Callable, Mapping
 from functools import update_wrapper, wraps
 from inspect import iscoroutinefunction
 from types import FunctionType
-from typing import Any
+from typing import Any, Protocol
 
 from quorate.core.errors import CallTimeout, NotCallable
+from quorate.core.processes.kernel import Kernel
 
 from .invocation import CallRejected, call_method
 
@@ -19,6 +20,18 @@ UNTIL = " (with a deadline)"
 LATE = "the call was dropped, because its deadline had passed; nothing happened"
 
 Methods = dict[str, Callable[..., Any]]
+
+
+class Target(Protocol):
+    """What the callers of variants need of a `Ref`."""
+
+    _kernel: Kernel
+    _timeout_s: float | None
+
+    @property
+    def call(self) -> Any: ...
+
+    def within(self, timeout_s: float | None) -> "Target": ...
 
 
 class Variant:
@@ -66,7 +79,7 @@ def _timed(method: Callable[..., Any]) -> Callable[..., Any]:
     return wraps(method)(awaited if iscoroutinefunction(method) else timed)
 
 
-async def call_until(ref: Any, method: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+async def call_until(ref: Target, method: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
     """`ref.call` for a method of a class that drops late calls."""
     kernel, timeout_s, name = ref._kernel, ref._timeout_s, method.__name__
     idempotent = getattr(method, "_quorate_idempotent", False)

@@ -4,17 +4,14 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from quorate.core.errors import CalleeExited, CallError, NodeDown, NotCallable, QuorateError
 
 from .channel import Inlet
 from .generators import MOVED
 from .invocation import STREAM
-from .late_calls import Variant
-
-if TYPE_CHECKING:
-    from .ref import Ref
+from .late_calls import Target, Variant
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -47,7 +44,7 @@ class ReplyStream(Generic[T_co]):
     )
 
     def __init__(
-        self, ref: "Ref[Any]", method: object, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+        self, ref: Target, method: object, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> None:
         self.position = 0
         self._inlet: Inlet | None = None
@@ -144,7 +141,7 @@ class ReplyStream(Generic[T_co]):
             self._inlet.close()
             self._inlet, ref = None, ref.within(left_s)
 
-    async def _open(self, ref: "Ref[Any]") -> Inlet:
+    async def _open(self, ref: Target) -> Inlet:
         self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._ref._timeout_s)
         opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
         call: Callable[..., Any] = ref.call

@@ -261,7 +261,7 @@ INLINE_CALLS = (
     Mutant(
         "a call at once that times out does not say which it was",
         "servers/inline_cell.py",
-        "                request.caller.method = name\n",
+        "                caller.method = name\n",
         "                pass\n",
         first="servers/test_gen_server_answers.py::test_an_answer_that_comes_after_the_deadline_is_dropped[simulation-here]",
     ),

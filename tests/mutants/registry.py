@@ -237,7 +237,7 @@ MUTANTS = (
     Mutant(
         "a reply before the state is saved",
         "objects/durable.py",
-        "                await state._saved()\n        except told",
+        "                await (save or state._saved)()\n        except told",
         "                state._write()\n        except told",
         first="states/test_durable.py::test_no_reply_leaves_before_the_store_has_the_state",
     ),
