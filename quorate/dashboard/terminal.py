@@ -153,7 +153,7 @@ class Drawing:
             data["classes"],
             ("*class", lambda row: row["class"]),
             (">entities", lambda row: "at least " * bool(row["missing"]) + f"{row['count']:,}"),
-            (">running", lambda row: f"{row['running']:,}"),
+            (">running", lambda row: "at least " * bool(row["missing"]) + f"{row['running']:,}"),
             (">partitions", lambda row: f"{row['partitions']:,}"),
         )
         yield text("")

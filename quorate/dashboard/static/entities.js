@@ -16,12 +16,12 @@ export function entities(page, data) {
   const { filter = "", kind = "", after, open } = page.place;
   const one = (each) => {
     const chosen = each.class === kind;
-    const count = (each.missing.length ? "≥ " : "") + number(each.count);
+    const least = each.missing.length ? "≥ " : "";
     const place = { ...page.place, kind: !chosen && each.class, after: "" };
     return h(
       "a",
       { href: href(place), "aria-current": chosen && "true", title: each.missing.join("\n") || null },
-      figure(each.class, count, "", `${number(each.running)} running, ${counted(each.partitions, "partition")}`),
+      figure(each.class, least + number(each.count), "", `${least}${number(each.running)} running, ${counted(each.partitions, "partition")}`),
     );
   };
   const none = filter ? "No key begins with this." : "There are no entities here.";

@@ -85,7 +85,7 @@ export function facts(pairs) {
 }
 
 export function figure(label, value, level = "", more) {
-  return h(`div.figure.${level}`, h("strong", value), h("span", label), more && h("small", more));
+  return h(`div.figure.${level}.${String(value).length > 9 ? "long" : ""}`, h("strong", value), h("span", label), more && h("small", more));
 }
 
 /** A button that opens the dialog of an action, if this viewer may act. `confirm` is the text to type. */

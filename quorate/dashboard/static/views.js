@@ -25,7 +25,10 @@ export const VIEWS = {
 function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
   const count = (state, label, level) => {
     const [all, partitions] = [census.states[state], census.partition_states?.[state] ?? 0];
-    const shown = figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `and ${counted(partitions, "partition")}`);
+    const shown =
+      partitions && partitions === all
+        ? figure(label, number(all), level, `partition${all === 1 ? "" : "s"} of entities`)
+        : figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `singletons, and ${counted(partitions, "partition")}`);
     return h("a", { href: href({ view: "singletons", filter: state }) }, shown);
   };
   const event = (one) =>
@@ -53,13 +56,13 @@ function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
     heading(page),
     h(
       "div.figures",
-      count("running", "singletons running", ""),
+      count("running", "running", ""),
       count("moving", "moving", "warning"),
       count("waiting", "without an owner", "warning"),
       count("failing", "failing", "critical"),
       count("paused", "paused", ""),
       ofJobs?.jobs > 0 && h("a", { href: "#jobs" }, figure("jobs", number(ofJobs.jobs), troubles.length ? "critical" : "", troubles.join(", "))),
-      classes?.length > 0 && h("a", { href: "#entities" }, figure("entities", least + number(sum("count")), "", `${number(sum("running"))} running`)),
+      classes?.length > 0 && h("a", { href: "#entities" }, figure("entities", least + number(sum("count")), "", `${least}${number(sum("running"))} running`)),
     ),
     h(
       "div.split",
@@ -302,7 +305,7 @@ function moves(page, found) {
     ["From", (move) => nodeName(page, move.from)],
     ["To", (move) => (move.to ? nodeName(page, move.to) : h("span.alarm", "nowhere"))],
     ["About", (move) => placed(move.count, move.partitions), "num"],
-    ["Such as", (move) => move.names.join(", ") + (move.count > move.names.length ? ", …" : ""), "names.fill"],
+    ["Such as", (move) => move.names.join(", ") + (move.count > move.names.length ? ", …" : ""), "names.fill.wide"],
   ];
   return table(columns, found, { empty: "Nothing would move." });
 }
