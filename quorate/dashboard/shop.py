@@ -1,27 +1,26 @@
 """The application of `quorate ui --demo`: the counters of the demo, and a shop with jobs and entities."""
 
-import asyncio
 from contextlib import suppress
 
-from quorate.core import CallError
+from quorate.core import CallError, sleep
 from quorate.demo.workload import RETRY_S, Counter, Demo, for_each
 from quorate.jepsen_like.workloads import RunContext
-from quorate.registry import Durable, cron, every
+from quorate.registry import Durable, Singleton, cron, every
 
 CARTS = 60
 COURIERS = 4
-GOODS = ("tea", "honey", "oats", "figs")
+GOODS: tuple[str, ...] = ("tea", "honey", "oats", "figs")
 DAY_S = 24 * 3600
 
 
 @every(10, name="prices/fetch")
-async def fetch_prices() -> None:
-    await asyncio.sleep(0.3)
+async def fetch_prices(own: Singleton[None]) -> None:
+    await sleep(own.node.runtime.clock, 0.3)
 
 
 @cron("0 3 * * *", name="reports/nightly")
-async def report() -> None:
-    await asyncio.sleep(2)
+async def report(own: Singleton[None]) -> None:
+    await sleep(own.node.runtime.clock, 2)
 
 
 @cron("0 6 1 1 *", name="invoices/send")

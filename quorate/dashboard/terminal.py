@@ -147,7 +147,8 @@ class Drawing:
             return
         yield from (text(problem, "yellow") for problem in (data["problem"], *data["missing"]) if problem)
         if not data["classes"]:
-            yield Text("Counting..." if data["classes"] is None else "There are no entities.", "dim")
+            if not data["problem"]:
+                yield Text("Counting..." if data["classes"] is None else "There are no entities.", "dim")
             return
         yield self._table(
             data["classes"],

@@ -184,7 +184,7 @@ class Reports:
             case "pause-job" | "resume-job" | "reset-job":
                 await getattr(self._jobs, action.removesuffix("-job"))(name, job)
             case "delete-entity":
-                return await self._entities.delete(*target)
+                return await self._entities.delete(*map(str, target))
             case "cordon" | "uncordon":
                 singletons.cordoned = action == "cordon"
             case "drain":
