@@ -1,9 +1,12 @@
 """Encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as keys."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import MISSING
 from datetime import datetime, time
 from decimal import Decimal
+from fractions import Fraction
 from hashlib import blake2b
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -12,9 +15,9 @@ from quorate.core.errors import EncodeError
 
 from .codec import DEPTH_LIMIT, Code, Codec
 from .codec.extensions import datetime_from_text, isoformat
-from .message_types import field_names_of
+from .message_types import field_names_of, is_model
 
-_SIMPLE = frozenset({str, int, float, bool, bytes, type(None)})
+_PLAIN = frozenset({str, int, bool, bytes, type(None)})
 
 
 def _refuse(value: object) -> object:
@@ -42,29 +45,51 @@ def canonical(value: object) -> bytes:
     return _CANONICAL.encode(_ordered(value, 0), "name")
 
 
-def fingerprint(codec: Codec, args: tuple[Any, ...], kwargs: Mapping[str, Any], size_bytes: int) -> bytes:
-    """A digest of arguments that is the same in every process, whatever the order of their dicts. Raises `EncodeError`, `TooLarge`."""
-    data = codec.encode_call(args, kwargs)
-    if kwargs or not _SIMPLE.issuperset(map(type, args)):
-        data = codec.encode([_outline(codec, args), _outline(codec, dict(kwargs))])
-    return blake2b(data, digest_size=size_bytes).digest()
+def fingerprint(codec: Codec, args: Sequence[Any], kwargs: Mapping[str, Any], size_bytes: int) -> bytes:
+    """A digest that is the same for equal arguments, in every process. Raises `EncodeError`, `TooLarge`."""
+    if kwargs or not _PLAIN.issuperset(map(type, args)):
+        codec.encode_call(tuple(args), kwargs)  # its error names the argument, and it limits the depth
+        by_name = [["by name", _outline(codec, dict(kwargs))]] if kwargs else []
+        args = [_outline(codec, one) for one in args] + by_name
+    return blake2b(codec.encode(list(args), "arguments"), digest_size=size_bytes).digest()
 
 
 def _outline(codec: Codec, value: Any) -> Any:
-    """A value that can be encoded, with each container replaced by a digest. The names of classes do not count, for they may change."""
+    """One form for all values that are equal, with a digest in place of each container.
+
+    A deploy may rename a class, or add a field with a default. So neither the name nor such fields count.
+    """
     kind = type(value)
-    if kind in _SIMPLE:
+    if kind in _PLAIN:
         return value
+    if isinstance(value, float | Decimal):
+        with suppress(ValueError, OverflowError):  # it is not finite
+            ratio = Fraction(value)
+            whole = ratio.denominator == 1 and abs(ratio) < 1 << 63
+            return ratio.numerator if whole else ["ratio", hex(ratio.numerator), hex(ratio.denominator)]
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return ["time", value.timestamp()]
     if (names := field_names_of(kind)) is not None:
-        value = {name: getattr(value, name) for name in names}
-    if isinstance(value, dict):
-        parts = sorted(
-            codec.encode([_outline(codec, key), _outline(codec, part)]) for key, part in value.items()
-        )
-        return ["dict", blake2b(b"".join(parts)).digest()]
-    if kind is list or kind is tuple:
+        defaults = _defaults_of(kind)
+        parts = {name: getattr(value, name) for name in names}
+        pairs = [
+            [name, _outline(codec, one)] for name, one in parts.items() if one != defaults.get(name, MISSING)
+        ]
+    elif isinstance(value, dict):
+        pairs = [[_outline(codec, key), _outline(codec, part)] for key, part in value.items()]
+    elif kind is list or kind is tuple:
         return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
-    return value
+    else:
+        return value
+    return ["dict", blake2b(b"".join(sorted(map(codec.encode, pairs)))).digest()]
+
+
+def _defaults_of(kind: Any) -> dict[str, Any]:
+    """The defaults of a class with fields, as far as they are values."""
+    if is_model(kind):
+        return {name: field.default for name, field in kind.model_fields.items()}
+    fields = getattr(kind, "__dataclass_fields__", {})
+    return {name: field.default for name, field in fields.items()} | getattr(kind, "_field_defaults", {})
 
 
 def _ordered(value: Any, depth: int) -> Any:

@@ -101,6 +101,13 @@ class Durable(Singleton[Any]):
     def _quorate_saved_at(self) -> float | None:
         return None if self._quorate_stored is None else self._quorate_stored._saved_at
 
+    def _quorate_may_retire(self) -> None:
+        if self._quorate_kept is not None and self._quorate_kept.is_answering():
+            raise RuntimeError(
+                "a call with a key cannot retire its object, because that would delete its reply, and a repetition would run "
+                "again. Retire later, by a reminder: self.set_reminder(self.close, after_s=self.once_for_s)"
+            )
+
     def _quorate_retired(self) -> None:
         if self._quorate_stored is not None:
             self._quorate_stored._retired = ClaimLost(self.name, self.fence)
@@ -235,24 +242,38 @@ class _Process:
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
     told = getattr(method, "_quorate_raises", ())
-    beside = hasattr(method, "_quorate_reentrant") and hasattr(method, "_quorate_streams")
+    concurrent = hasattr(method, "_quorate_reentrant")
+    beside = concurrent and hasattr(method, "_quorate_streams")
 
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
         save = server._quorate_saved_beside if beside else None
-        return await _saved(server.state, _run(method, server, args, kwargs), told, None, save)
+        if server._quorate_kept is not None:
+            server._quorate_kept.begins()
+        return await _saved(server.state, _run(method, server, args, kwargs), told, Message(concurrent), save)
 
     return saving
 
 
 def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
     """The variant of a method for calls with a key."""
+    concurrent = hasattr(method, "_quorate_reentrant")
+
+    async def run_beside(server: Durable, kept: KeptReplies, message: Message, args: Any, kwargs: Any) -> Any:
+        with kept.follow(message, server._quorate_cell.kernel.new_pid()):
+            return await _run(method, server, args, kwargs)
 
     async def keyed(server: Durable, token: bytes, first: float | None, /, *args: Any, **kwargs: Any) -> Any:
-        state, kept, message = server.state, server._quorate_kept or server._quorate_keep_replies(), Message()
-        run = partial(_run, method, server, args, kwargs)
+        state, kept, message = (
+            server.state,
+            server._quorate_kept or server._quorate_keep_replies(),
+            Message(concurrent),
+        )
+        run = partial(run_beside, server, kept, message) if concurrent else partial(_run, method, server)
         try:
-            return await _saved(state, kept.answer(token, first, method, message, run), (), message)
+            return await _saved(
+                state, kept.answer(token, first, method, message, partial(run, args, kwargs)), (), message
+            )
         except Exception as error:
             not_saved = error is state._failure or (
                 isinstance(error, ClaimLost) and error is not state._retired
@@ -261,7 +282,7 @@ def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
                 raise Unsaved(error) from error  # so the caller repeats the call
             raise
 
-    vars(keyed)["_quorate_reentrant"] = hasattr(method, "_quorate_reentrant")
+    vars(keyed)["_quorate_reentrant"] = concurrent
     return keyed
 
 

@@ -7,18 +7,20 @@ returned, a mark goes with them. So a state never has a change of a call without
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from heapq import heappop, heappush
 from struct import Struct
 
-from quorate.core import CallRejected, Exit, encode_value, slices
+from quorate.core import CallRejected, Exit, Pid, encode_value, slices
+from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
 from quorate.core.servers.replies import LATER, for_the_caller
 from quorate.core.values.pid import NO_REPLY
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 
-from .stored_state import AT_ONCE, Message, StoredState
+from .stored_state import AT_ONCE, CURRENT_MESSAGE, Message, StoredState
 
 ROW = b"once"  # in the table without a name
 HEAD = Struct(f">dh{DIGEST_BYTES}s")
@@ -32,7 +34,7 @@ Answer = tuple[int, bytes]
 class KeptReplies:
     """Those of one activation. A key is kept for `for_s` seconds. With `limit` keys, new ones are refused, and none is given up."""
 
-    __slots__ = ("_by_age", "_for_s", "_limit", "_running", "_size_bytes", "_state", "_warn")
+    __slots__ = ("_by_age", "_calling", "_for_s", "_limit", "_running", "_size_bytes", "_state", "_warn")
 
     def __init__(self, state: StoredState, for_s: float, limit: int, warn: Callable[[str], None]) -> None:
         self._state = state
@@ -41,6 +43,7 @@ class KeptReplies:
         self._warn = warn
         self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
         self._size_bytes = 0
+        self._calling: dict[Pid, Message] = {}  # see `follow`
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
     @staticmethod
@@ -53,6 +56,29 @@ class KeptReplies:
                 if row.startswith(ROW):
                     heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
                     self._size_bytes += len(data)
+
+    @contextmanager
+    def follow(self, message: Message, sign: Pid) -> Iterator[None]:
+        """While a `@reentrant` call runs, it may change the state by calling its own object. Its calls carry `sign` in their chain."""
+        handling = CALL_CONTEXT.get()
+        assert handling is not None
+        handling.chain, self._calling[sign] = (sign, *handling.chain), message
+        try:
+            yield
+        finally:
+            del self._calling[sign]
+
+    def begins(self) -> None:
+        """A message begins. If a call with a key waits for it, its changes count as those of that call too."""
+        for pid in current_call_chain() if self._calling else ():
+            if pid in self._calling:
+                self._state._changing[self._calling[pid]] = None
+
+    def is_answering(self) -> bool:
+        """Whether the running code belongs to a call with a key, or such a call waits for it."""
+        message = CURRENT_MESSAGE.get()
+        keyed = message is not None and message.before_write is not None
+        return keyed or any(pid in self._calling for pid in current_call_chain())
 
     async def answer(
         self,
@@ -74,7 +100,7 @@ class KeptReplies:
                 if known != arguments:
                     return (
                         REUSED,
-                        b"was refused: that key was used for another method or other arguments. Nothing happened",
+                        b"was refused: an earlier call with that key was carried out, with another method or other arguments. This one has changed nothing",
                     )
                 if kind != BEGUN:
                     return kind, data[HEAD.size :]

@@ -376,8 +376,9 @@ class Singleton(GenServer, Generic[State]):
         When this returns, the store has recorded it, no further message begins, and `checkpoint` raises `ClaimLost`. Calls in
         progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Later calls to a singleton raise `NoProcess`; a
         later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
-        and `OutcomeUnknown`. Cancelling the caller does not undo it.
+        and `OutcomeUnknown`. Cancelling the caller does not undo it. In a call with a key, it raises `RuntimeError`.
         """
+        self._quorate_may_retire()
         await self._quorate_host("retire").retire(self.fence)
 
     def _quorate_host(self, to: str = "start") -> HostServices:
@@ -398,6 +399,9 @@ class Singleton(GenServer, Generic[State]):
 
     async def _quorate_save(self) -> None:
         """Wait until the state store has what was changed so far. Raises if it never will."""
+
+    def _quorate_may_retire(self) -> None:
+        """Raise if the running code must not retire."""
 
     def _quorate_retired(self) -> None:
         """Nothing may be saved any more."""

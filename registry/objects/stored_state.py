@@ -29,6 +29,7 @@ VERSION = b"\0version"
 class Message:
     """Stands for one message while it is handled."""
 
+    concurrent: bool = False  # it leaves the state whole at each `await`
     over: bool = False
     before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
 
@@ -399,7 +400,8 @@ class StoredState:
 
     def _save_unasked(self) -> None:
         self._timer = None
-        if self._changing and self._alive():  # the changes of a message belong together
+        midway = not all(message.concurrent for message in self._changing)
+        if midway and self._alive():  # the changes of a message belong together
             self._save_later()
         else:
             self._write()

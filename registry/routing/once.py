@@ -5,7 +5,9 @@ method with its arguments. The second is None, or in a repetition the time of th
 those of an encoded reply, or one of the refusals below and a text.
 """
 
+from contextlib import suppress
 from hashlib import blake2b
+from inspect import signature
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from quorate.consensus import OutcomeUnknown
@@ -34,6 +36,17 @@ FIRST_DELAY_S, MAX_DELAY_S = 0.02, 0.5
 _REFUSALS: dict[int, type[QuorateError]] = {BEGUN: PartlyDone, REUSED: KeyReused, FULL: TooManyKeys}
 
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
+
+
+def _by_position(
+    method: Any, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """The name and the arguments of a call, so that `pay(5)` equals `pay(amount=5)`."""
+    if kwargs:
+        with suppress(TypeError, ValueError):  # the owner reports it
+            bound = signature(method).bind(name, *args, **kwargs)
+            return bound.args, bound.kwargs
+    return (name, *args), kwargs
 
 
 class OnceRef(Ref[S_co]):
@@ -74,7 +87,9 @@ class OnceRef(Ref[S_co]):
     async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kernel, name, limit_s = self._kernel, method_name(method), self._timeout_s
         variant = Variant(name + ONCE, drops_late=hasattr(method, "_quorate_drops_late"))
-        token = self._digest + fingerprint(kernel.codec, (name, *args), kwargs, DIGEST_BYTES)
+        token = self._digest + fingerprint(
+            kernel.codec, *_by_position(method, name, args, kwargs), DIGEST_BYTES
+        )
         began, first, backoff = kernel.clock.monotonic(), kernel.clock.wall(), None
         call: Any = self._ref.call
         while True:

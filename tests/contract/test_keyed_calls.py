@@ -51,6 +51,24 @@ class Account(quorate.Durable):
         await asyncio.sleep(1)
         return self.pay()
 
+    @quorate.reentrant
+    async def pay_by_a_call(self):
+        await quorate.Ref.of(self).call(Account.pay)
+        await asyncio.sleep(1)
+
+    @quorate.reentrant
+    async def pay_and_wait(self):
+        self.pay()
+        await asyncio.sleep(60)
+
+    async def close(self):
+        self.pay()
+        await self.retire()
+
+    @quorate.reentrant
+    async def close_by_a_call(self):
+        await quorate.Ref.of(self).call(Account.close)
+
     @quorate.raises(KeyError)
     def decline(self):
         raise KeyError(self.pay())
@@ -115,8 +133,13 @@ async def test_a_key_has_one_effect_and_one_reply_on_each_owner(stage):
 
 @pytest.mark.parametrize(
     ("call", "reply"),
-    [(["pay_slowly"], 1), (["pay_slowly", True], quorate.PartlyDone), (["pay_in_steps"], "done")],
-    ids=["unsaved", "partly saved", "idempotent"],
+    [
+        (["pay_slowly"], 1),
+        (["pay_slowly", True], quorate.PartlyDone),
+        (["pay_by_a_call"], quorate.PartlyDone),
+        (["pay_in_steps"], "done"),
+    ],
+    ids=["unsaved", "partly saved", "saved by a call", "idempotent"],
 )
 @on_stage(Account)
 async def test_a_call_goes_on_at_the_next_owner_unless_it_has_saved_a_part(stage, call, reply):
@@ -150,11 +173,12 @@ async def test_other_arguments_are_refused_but_another_order_is_not(stage):
     assert await once(stage, "k", "pay", order=Order(second), amount=1, via=FIRST) == stage.all_are(1)
     for method, kwargs in [("pay", {"amount": 1, "order": Order({})}), ("pay", {}), ("paid", {})]:
         assert await once(stage, "k", method, via=FIRST, **kwargs) == stage.all_are(quorate.KeyReused)
+    assert await once(stage, "k", "pay", 1.0, Order(first), via=FIRST) == stage.all_are(1)
     assert await once(stage, "l", "pay", 1, 2, 3) == stage.all_are(quorate.NotCallable)
     assert await once(stage, "l", "pay") == stage.all_are(2)
 
 
-@pytest.mark.parametrize("method", ["crash", "reply_later"])
+@pytest.mark.parametrize("method", ["crash", "reply_later", "close"])
 @on_stage(Account)
 async def test_a_crash_saves_nothing_and_leaves_the_key_free(stage, method):
     assert await once(stage, "k", method) == stage.all_are(quorate.RemoteError)
@@ -182,6 +206,22 @@ async def test_a_repetition_that_outlasts_its_key_is_unknown(stage):
     await stage.tell("paid")
     assert await kill_midway(stage, "k", "pay_slowly") == stage.all_are(quorate.CallTimeout)
     assert await stage.ask("paid") == stage.all_are(0)
+
+
+@on_stage(Account)
+async def test_a_call_with_a_key_cannot_retire_through_another_call(stage):
+    await once(stage, "a", "pay")
+    await once(stage, "k", "close_by_a_call", within=2)
+    assert await once(stage, "a", "pay", 2) == stage.all_are(quorate.KeyReused)
+
+
+@on_stage(Account)
+async def test_a_reentrant_call_that_waits_does_not_hold_back_saves(stage):
+    waiting = asyncio.ensure_future(stage.ask("pay_and_wait"))
+    await stage.sim.run_for(3)
+    stage.sim.kill(FIRST)
+    await waiting
+    assert await stage.ask("paid") == stage.all_are(1)
 
 
 @on_stage(Plain)

@@ -25,7 +25,7 @@ UNKNOWN = {
     *("OutcomeUnknown", "CallTimeout", "CalleeExited", "NodeDown"),
     *("OwnerTimeout", "OwnerExited", "OwnerUnreachable"),
 }
-YES = {"RemoteError", "ResultLost"}
+YES = {"RemoteError", "ResultLost", "PartlyDone"}
 
 
 def catches(clause, kind):
@@ -79,6 +79,7 @@ def test_an_error_that_crosses_nodes_keeps_its_outcome_or_becomes_unknown(name):
         "ClaimLost": ("x", 1),
         "ConflictLost": ("x", 1),
         "NotLocal": ("x", None),
+        "IncompleteListing": ("x", {1: "away"}, 0),
     }
     sent = kind(*arguments.get(name, ("x",)))
     _, received = decode_result(codec, *encode_error(codec, sent))
