@@ -269,6 +269,7 @@ def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
             server._quorate_kept or server._quorate_keep_replies(),
             Message(concurrent),
         )
+        kept.begins()
         run = partial(run_beside, server, kept, message) if concurrent else partial(_run, method, server)
         try:
             return await _saved(

@@ -312,6 +312,8 @@ def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_di
     bob = node_b.user("bob")
     bob.types("/join tea")
     ada.sees("bob is here")
+    bob.sees("you are in #tea")
+    bob.sees("ada is here")  # each node learns of the other's rows by itself
     ada.types("Hello")
     assert bob.sees("ada: ") == "ada: Hello"
     node_a.program.kill()
