@@ -11,12 +11,16 @@ class Receiver(Protocol):
 
 
 class Origin(NamedTuple):
-    """The router of a message, its sender there if that is known, whether it `waits` for a reply, and its size as it arrived."""
+    """The router of a message, its sender there if that is known, whether it `waits` for a reply, and its size as it arrived.
+
+    Unless it `creates`, it is only for an entity that exists when its turn comes.
+    """
 
     router: object = None
     sender: int | None = None
     waits: bool = False
     size_bytes: int = 0
+    creates: bool = True
 
 
 LIBRARY = Origin()
