@@ -210,6 +210,13 @@ class GenServer:
         """The items of a generator method, as they may be sent."""
         return items
 
+    def _quorate_stream(self, method: object, producer: Producer) -> None:
+        """Set up the producer of a generator method, before it runs."""
+
+    def _quorate_life(self) -> int:
+        """Tells this object from an earlier or later one with its name, for streams that go on. See `generators.py`."""
+        return 0
+
     def _quorate_own_ref(self) -> Any:
         """The ref that `Ref.of` returns, for behaviours whose servers are not addressed by pid."""
         return None

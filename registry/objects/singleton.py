@@ -418,6 +418,11 @@ class Singleton(GenServer, Generic[State]):
     def _quorate_identity(self) -> tuple[object, int] | None:
         return (self.name, self.fence) if self.fence else None
 
+    def _quorate_life(self) -> int:
+        """A checkpoint has no room for an identity, so all lives that have one are alike."""
+        keeper = self._quorate_keeper
+        return -self.fence if keeper is None or keeper.last_save().data is None else 1
+
     def _quorate_own_ref(self) -> Any:
         return None if self._quorate_keeper is None else self._quorate_keeper.ref()
 

@@ -23,6 +23,7 @@ SAVE_S = 1.0  # after which a change is saved if no reply has needed it
 AT_ONCE = 2000  # parts that are sorted into their tables in one turn of the loop
 REPORTED_LIMIT = 16  # names whose lost changes an object remembers having reported
 VERSION = b"\0version"
+LIFE = b"\0life"  # see `_begin_life`
 
 
 @dataclass(eq=False, slots=True)
@@ -297,6 +298,20 @@ class StoredState:
         if now:
             self._change(VERSION, self._first.pop(VERSION))
 
+    def _life(self) -> int:
+        """0 if the state has none."""
+        return int(self._own_rows().get(LIFE[1:], 0))
+
+    def _begin_life(self, fence: int) -> bool:
+        """Give the state an identity, unless it has one or is empty. That lasts until it is deleted, or saved empty."""
+        begins = not self._life() and self._has_content()
+        if begins:
+            self._change_apart(LIFE, b"%d" % fence)
+        return begins
+
+    def _has_content(self) -> bool:
+        return bool(self._values) or len(self._tables) > (b"" in self._tables)
+
     def _end(self, message: Message, *, completed: bool) -> None:
         """A message is over. If it was not `completed`, its changes must not be saved, so all unsaved ones are dropped."""
         message.over = True
@@ -420,6 +435,8 @@ class StoredState:
         if self._next_write is not None:
             self._next_write.set()
             self._next_write = None
+        if self._unsaved and not self._values and not self._has_content() and self._life():
+            self._change_apart(LIFE, None)
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
         self._replaced.clear()
