@@ -70,7 +70,7 @@ bench: $(READY)  ## figures, beside peers in the same run
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks
 
-evidence: $(READY) ## the table of docs/evidence.md, in eight minutes; run it on an idle machine
+evidence: $(READY) ## the table of docs/evidence.md, in ten minutes; run it on an idle machine
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
 	@$(BIN)/python -m benchmarks.evidence
 

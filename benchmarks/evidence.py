@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 
 import quorate
 
-from . import actors, cluster, erlang, etcd, failover, registry, singletons
+from . import actors, cluster, erlang, etcd, failover, keyed, registry, singletons, streams
 from .links import comparison
 from .links.comparison import System
 from .links.method import Figure, Plan
@@ -40,6 +40,9 @@ ROWS = {  # the title and the unit of each figure, in the order of the table
     "singleton_local": ("Call to a singleton on the same node", "µs"),
     "singleton_remote": ("Call to a singleton on another node", "µs"),
     "entity_starts": ("Entities started, on one node in memory", "/s"),
+    "keyed": ("Call with a key to a `Durable`, in sequence", "µs"),
+    "stream_items": ("Small items of a stream between nodes", "/s"),
+    "stream_first": ("First item of a stream between nodes", "µs"),
     "register_1": ("Durable registrations, 1 client", "/s"),
     "register_64": ("Durable registrations, 64 clients", "/s"),
     "whereis_100": ("Linearizable look-ups, 100 clients", "/s"),
@@ -87,6 +90,18 @@ def objects() -> Results:
         yield "Erlang `global`", {key: figures[name] for name, key in keys.items() if name in figures}
 
 
+def calls() -> Results:
+    """Their peers are Quorate's plainer ways to do the same."""
+    keys = {
+        "a call with a key, 1 at a time": "keyed",
+        "small items from a server": "stream_items",
+        "the first item from an entity": "stream_first",
+    }
+    for row in (*keyed.run(), *streams.run()):
+        if row.benchmark in keys:
+            yield OURS if row.system == "quorate" else row.system, {keys[row.benchmark]: row.rounds}
+
+
 def names() -> Results:
     yield OURS, asyncio.run(registry.rates("strong", rounds=ROUNDS))
     if etcd.installed():
@@ -122,7 +137,7 @@ def databases() -> Results:
         yield OURS if system == sql.OURS else system, figures
 
 
-PARTS: tuple[Callable[[], Results], ...] = (failovers, objects, names, processes, links, databases)
+PARTS: tuple[Callable[[], Results], ...] = (failovers, objects, calls, names, processes, links, databases)
 
 
 def version(package: str) -> str | None:

@@ -235,6 +235,20 @@ MUTANTS = (
         first="placement/test_placement.py::test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once",
     ),
     Mutant(
+        "a part of a call with a key is saved without its mark",
+        "objects/stored_state.py",
+        "                message.before_write()\n",
+        "                pass\n",
+        first="../contract/test_keyed_calls.py::test_a_call_goes_on_at_the_next_owner_unless_it_has_saved_a_part",
+    ),
+    Mutant(
+        "a key is forgotten before its time",
+        "objects/kept_replies.py",
+        "            if first is not None or now < at + self._for_s:\n",
+        "            if first is not None:\n",
+        first="../contract/test_keyed_calls.py::test_a_key_has_one_effect_and_one_reply_on_each_owner",
+    ),
+    Mutant(
         "a reply before the state is saved",
         "objects/durable.py",
         "                await (save or state._saved)()\n        except told",
@@ -251,7 +265,7 @@ MUTANTS = (
     Mutant(
         "half a message saved by the timer",
         "objects/stored_state.py",
-        "if self._changing and self._alive():",
+        "if midway and self._alive():",
         "if self._closed:",
         first="states/test_durable.py::test_changes_are_saved_with_any_reply_but_not_with_a_crash",
     ),
