@@ -17,10 +17,12 @@ Invariants:
 
 Messages are lists, to which a later version may append fields:
 
-    opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes
-    reply    node, creation and serial of the outlet, whether later items are encoded, the first item. None: there are no items
-    batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error)
+    opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes, life
+    reply    node, creation and serial of the outlet, whether later items are encoded, the first item, life. None: there are no items
+    batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error), life
     credit   the position and the bytes at which the outlet has to wait
+
+`life` is a number that the producer sets with its items. The consumer names the last one when it opens another channel.
 """
 
 import asyncio
@@ -63,15 +65,16 @@ Batch = list[Any]
 class _End(Cell):
     """What both ends have in common. `what` names the stream in errors."""
 
-    __slots__ = ("_other", "_timeout_s", "_waiter", "position", "what")
+    __slots__ = ("_other", "_timeout_s", "_waiter", "life", "position", "what")
 
     _label: ClassVar[str]
 
-    def __init__(self, kernel: Kernel, what: str, position: int, timeout_s: float | None) -> None:
+    def __init__(self, kernel: Kernel, what: str, position: int, life: int, timeout_s: float | None) -> None:
         Cell.__init__(self, kernel, kernel.new_pid(), Context(), self._label)
         kernel.adopt(self)
         self.what = what
         self.position = position  # of the next item
+        self.life = life
         self._timeout_s = timeout_s
         self._other: Pid  # the other end
         self._waiter: PendingCall | None = None
@@ -137,10 +140,10 @@ class Outlet(_End):
     _label = "stream to a caller"
 
     def __init__(self, kernel: Kernel, what: str, opener: Caller, opening: object, *, copies: bool) -> None:
-        if type(opening) is not list or list(map(type, opening[:8])) != _OPENING or not opening[6] > 0:
+        if type(opening) is not list or list(map(type, opening[:9])) != _OPENING or not opening[6] > 0:
             raise DecodeError("invalid opening of a stream")
-        node, creation, serial, position, items, size_bytes, timeout_s, resumes = opening[:8]
-        super().__init__(kernel, what, position, None if timeout_s == math.inf else timeout_s)
+        node, creation, serial, position, items, size_bytes, timeout_s, resumes, life = opening[:9]
+        super().__init__(kernel, what, position, life, None if timeout_s == math.inf else timeout_s)
         self.opener = opener
         self.resumes: bool = resumes  # the consumer opens another channel if this one breaks
         self.over = self._opened = False
@@ -166,7 +169,7 @@ class Outlet(_End):
         if not self._opened:  # the reply encodes it
             self._opened, me = True, self.pid
             self.position += 1
-            self.opener.reply([me.node, me.creation, me.serial, self._copies, item])
+            self.opener.reply([me.node, me.creation, me.serial, self._copies, item, self.life])
             return True
         kernel = self.kernel
         if self._copies:
@@ -246,10 +249,11 @@ class Outlet(_End):
         return list(encode_error(self.kernel.codec, error)) if self._copies else error
 
     def _set_over(self) -> None:
-        self.over, on_over, self.on_over = True, self.on_over, None
-        self._wake()
-        if on_over is not None:
-            on_over()
+        if not self.over:
+            self.over = True
+            self._wake()
+            if self.on_over is not None:
+                self.on_over()
 
     def _flush(self, end: object = None) -> None:
         if self.over or not (self._batch or end is not None):
@@ -257,7 +261,7 @@ class Outlet(_End):
         if end is None:
             self._watch()  # before the batch, so that it cannot be lost with a link that this end has not monitored
         batch, self._batch = self._batch, []
-        self._outbox.append([self.position - len(batch), self._bytes, batch, end])
+        self._outbox.append([self.position - len(batch), self._bytes, batch, end, self.life])
         if self._retry is None and not self._send_batches():
             self._watch()
             self._retry = self.kernel.loop.create_task(self._send_later(), context=Context())
@@ -275,7 +279,7 @@ class Outlet(_End):
                 lost = ResultLost(
                     f"the stream of {self.what} cannot be sent from item {position} on: {error}"
                 )
-                self._send([position, self._bytes, [], self._plain(lost)], WhenFull.OWED)
+                self._send([position, self._bytes, [], self._plain(lost), self.life], WhenFull.OWED)
                 outbox.clear()
                 self.begin_exit(NORMAL)
             if outbox:  # a local inlet may have closed this end
@@ -290,7 +294,7 @@ class Outlet(_End):
             self.begin_exit(NORMAL)
 
 
-_OPENING = [str, int, int, int, int, int, float, bool]
+_OPENING = [str, int, int, int, int, int, float, bool, int]
 
 
 class Inlet(_End):
@@ -316,8 +320,8 @@ class Inlet(_End):
 
     _label = "stream from a callee"
 
-    def __init__(self, kernel: Kernel, what: str, position: int, timeout_s: float | None) -> None:
-        super().__init__(kernel, what, position, timeout_s)
+    def __init__(self, kernel: Kernel, what: str, position: int, life: int, timeout_s: float | None) -> None:
+        super().__init__(kernel, what, position, life, timeout_s)
         self.items: deque[Any] = deque()
         self.stalled = False
         self._batches: deque[Batch] = deque()
@@ -341,14 +345,15 @@ class Inlet(_End):
             WINDOW_BYTES,
             timeout_s,
             resumes,
+            self.life,
         ]
 
     def opened(self, reply: Any) -> None:
         """Raises `DecodeError`."""
         if reply is None:
             self._ended = []
-        elif type(reply) is list and len(reply) >= 5 and list(map(type, reply[:4])) == _REPLY:
-            self._other, self._encodes = Pid(*reply[:3]), reply[3]
+        elif type(reply) is list and list(map(type, reply[:4] + reply[5:6])) == _REPLY:
+            self._other, self._encodes, self.life = Pid(*reply[:3]), reply[3], reply[5]
             self.items.append(reply[4])
         else:
             raise DecodeError(f"invalid reply to the opening of the stream of {self.what}").with_outcome(
@@ -412,7 +417,7 @@ class Inlet(_End):
             self._wake()
         elif type(message) is Down:
             if message.ref != self._owner:
-                self._batches.append([-1, 0, [], self._broken(message)])
+                self._batches.append([-1, 0, [], self._broken(message), 0])
             self.close()
         elif type(message) is Request:
             message.fail(NotCallable(f"{self.pid} is a stream, which has no methods; nothing happened"))
@@ -426,9 +431,11 @@ class Inlet(_End):
         )
 
     def _unpack(self, batch: Batch) -> None:
-        position, size_bytes, items, end = batch[:4]
+        position, size_bytes, items, end, life = batch[:5]
         if position == self.position or (position < 0 and isinstance(end, Exception)):
-            self.items.extend(items)
+            if items:
+                self.items.extend(items)
+                self.life = life
             self._batch_bytes, self._ended, self._encoded = size_bytes, end, self._encodes
         else:
             self._ended = NodeDown(
@@ -459,13 +466,13 @@ class Inlet(_End):
         self._credit_at_s = self.kernel.clock.monotonic() + (self._timeout_s or math.inf) / CREDIT_SHARE
 
 
-_REPLY = [str, int, int, bool]
+_REPLY = [str, int, int, bool, int]
 
 
 def _is_batch(value: Any) -> bool:
     return (
         type(value) is list
-        and len(value) >= 4
-        and type(value[0]) is type(value[1]) is int
+        and len(value) >= 5
+        and type(value[0]) is type(value[1]) is type(value[4]) is int
         and type(value[2]) is list
     )

@@ -2,10 +2,18 @@
 
 To its server, a stream is one call of an `async def` method: that with the generator's name and `STREAM`. So mailboxes, `@reentrant`,
 `@raises`, the gate and moves treat it as any call. The outlet takes the place of the caller, and gets the call's outcome.
+
+A stream must not go on across a deletion, of which its reader may never hear. So the items of an idempotent one carry the *life* of
+their object, and a resumption names the last one:
+
+    above 0  the identity of the stored state. If the object has another life now, the resumption is refused
+    below 0  nothing is stored, so this stands for one start of the object. After another start, a deletion is possible
+    0        a plain server
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from functools import wraps
 from typing import Any
@@ -13,6 +21,7 @@ from typing import Any
 from quorate.core.errors import CalleeExited, DecodeError, EncodeError, NotCallable, ResultLost, TooLarge
 from quorate.core.processes.calls import Request
 from quorate.core.processes.status import ALIVE
+from quorate.core.runtime.ports import Timer
 from quorate.core.scheduling.call_context import CALL_CONTEXT
 from quorate.core.scheduling.cleanup import may_not_go_on
 
@@ -24,6 +33,8 @@ from .server_cell import ServerCell
 Items = AsyncGenerator[Any, None]
 
 MOVED = "handed_over"  # the reason of a stream that was ended so that its server can move
+DELETED = "deleted"  # that of a stream whose object was deleted
+MIDWAY_S = 30.0  # for a method that is midway to reach its next `yield`, after its outlet is over
 
 _PRODUCER: ContextVar["Producer | None"] = ContextVar("quorate_producer", default=None)
 
@@ -50,31 +61,39 @@ def stream_position() -> int:
 class Producer:
     """One run of a generator method. It cancels the method when its outlet is over.
 
-    `is_midway()` says whether the method has made changes that must not stay without the ones that follow. If it is cancelled
-    then, the cancellation ends the server.
+    Its server may set two hooks. `prepare(item)` returns the item as it may be sent; if it is cancelled, it is called again.
+    `is_midway()` says whether the method has made changes that must not stay without the ones that follow. Such a method may run
+    on to its next `yield`. If that takes longer than `MIDWAY_S`, its cancellation ends the server.
     """
 
     __slots__ = (
         "_cancelled",
         "_cell",
+        "_deleted",
         "_leaves",
         "_repeats",
+        "_retires",
         "_start",
         "_task",
+        "_timer",
         "_told",
         "_torn",
         "_yielded",
         "is_midway",
         "outlet",
+        "prepare",
     )
 
     def __init__(self, cell: ServerCell, outlet: Outlet) -> None:
         self.outlet = outlet
         self.is_midway: Callable[[], bool] = bool
+        self.prepare: Callable[[Any], Awaitable[Any]] | None = None
         self._cell = cell
         self._start = self._repeats = outlet.position  # the latter: items that are still to be dropped
         self._task: asyncio.Task[Any] | None = None  # while the method may be cancelled
-        self._told = self._yielded = self._cancelled = self._torn = self._leaves = False
+        self._timer: Timer | None = None
+        self._told = self._yielded = self._cancelled = self._torn = False
+        self._leaves = self._retires = self._deleted = False
 
     def tell_position(self) -> int:
         if self._yielded and not self._told:
@@ -84,41 +103,26 @@ class Producer:
         self._told, self._repeats = True, 0
         return self._start
 
-    async def run(self, items: Items) -> None:
-        outlet, gate = self.outlet, self._cell.gate
+    async def run(self, items: Items, life: Callable[[], int]) -> None:
+        outlet = self.outlet
+        named, now = outlet.life, outlet.life and life()
+        if named > 0 and named != now:
+            text = f"the stream of {outlet.what} cannot go on at item {self._start}, because its object was deleted or emptied"
+            outlet.fail(CalleeExited(text, DELETED))
+            return
         self._task = task = asyncio.current_task()
         assert task is not None
         outlet.on_over = self
         _PRODUCER.set(self)
         try:
-            async for item in items:
-                if gate is not None and not self._cell.gate_open():
-                    raise may_not_go_on()
-                self._yielded = True
-                if outlet.over:
-                    break
-                if self._repeats:
-                    self._repeats -= 1
-                    if not self._repeats % BATCH_ITEMS:
-                        await asyncio.sleep(0)
-                    continue
-                try:
-                    pauses = outlet.put(item)
-                except (EncodeError, TooLarge) as error:
-                    text = f"item {outlet.position} of the stream of {outlet.what} cannot be sent, so the method was cancelled: {error}"
-                    outlet.fail(ResultLost(text))
-                    break
-                if self._leaves:
-                    self.leave()
-                if pauses:
-                    await outlet.pause()
-                if outlet.over:
-                    break
+            await self._send_all(items, life)
         except asyncio.CancelledError:
-            if not self._cancelled or self._torn or task.cancelling() > 1:
+            if not self._cancelled or self._is_aborted():
                 raise
         finally:
             self._task = outlet.on_over = None
+            if self._timer is not None:
+                self._timer.cancel()
             if self._cancelled:
                 task.uncancel()
             try:
@@ -126,13 +130,95 @@ class Producer:
                     await items.aclose()
             finally:
                 _PRODUCER.set(None)
+        if self._is_aborted():  # the method has swallowed its cancellation
+            raise asyncio.CancelledError
+        self._check_end(anew=now < 0 and now != named)
+
+    async def _send_all(self, items: Items, life: Callable[[], int]) -> None:
+        """Returns when the method has returned, or has to be closed.
+
+        The method's timeouts and task groups cancel this task, also while it is at a `yield`. Such a cancellation is thrown in
+        there. If its item is not yet in the outlet, that comes first, so that none is lost.
+        """
+        outlet, cell, prepare = self.outlet, self._cell, self.prepare
+        own: asyncio.CancelledError | None = None  # the method's
+        full = False
+        while not outlet.over:
+            try:
+                item = await (items.__anext__() if own is None else items.athrow(own))
+            except StopAsyncIteration:
+                return
+            finally:
+                own = None
+            if cell.gate is not None and not cell.gate_open():
+                raise may_not_go_on()
+            if cell.state != ALIVE or self._cancelled:
+                return
+            self._yielded = True
+            while prepare is not None or full:
+                try:
+                    if full:
+                        await outlet.pause()
+                        full = False
+                    if prepare is not None:
+                        item = await prepare(item)
+                    break
+                except asyncio.CancelledError as error:
+                    own = self._of_the_method(error)
+            if outlet.resumes:
+                outlet.life = life()
+            try:
+                full = self._put(item)
+                if full and own is None:
+                    await outlet.pause()
+                    full = False
+            except asyncio.CancelledError as error:
+                own = self._of_the_method(error)
+
+    def _put(self, item: object) -> bool:
+        """Returns whether to pause."""
+        outlet = self.outlet
+        if outlet.over:
+            return False
         if self._repeats:
-            text = f"{outlet.what} was started again, and has yielded fewer items than the {self._start} that had arrived"
-            outlet.fail(
-                ResultLost(
-                    f"{text}. An @idempotent generator must yield the same items, or use stream_position()"
-                )
+            self._repeats -= 1
+            return not self._repeats % BATCH_ITEMS
+        try:
+            pauses = outlet.put(item)
+        except (EncodeError, TooLarge) as error:
+            text = f"item {outlet.position} of the stream of {outlet.what} cannot be sent, so the method was cancelled: {error}"
+            outlet.fail(ResultLost(text))
+            return False
+        if self._leaves:
+            self.leave()
+        return pauses
+
+    def _of_the_method(self, error: asyncio.CancelledError) -> asyncio.CancelledError:
+        """Raises a cancellation that is the library's, and returns any other."""
+        if self._cancelled or self._is_aborted():
+            raise error
+        return error
+
+    def _is_aborted(self) -> bool:
+        """Whether the call has to fail, whatever the method does."""
+        cell = self._cell
+        return self._torn or cell.state != ALIVE or (cell.gate is not None and not cell.gate.is_open())
+
+    def _check_end(self, *, anew: bool) -> None:
+        """Fail a resumed stream whose end may not be its true one. `anew`: the object has started again, with nothing stored."""
+        outlet = self.outlet
+        if self._repeats:
+            text = (
+                f"{outlet.what} was started again, and has yielded fewer items than the {self._start} that had arrived. An "
+                "@idempotent generator must yield the same items, or use stream_position()"
             )
+            outlet.fail(ResultLost(text))
+        elif anew and self._told and not self._yielded:
+            text = (
+                f"{outlet.what} was started again on an object without stored state, and has yielded nothing after the "
+                f"{self._start} items that had arrived. The object may have been deleted, so the stream may be incomplete"
+            )
+            outlet.fail(ResultLost(text))
 
     def leave(self) -> None:
         """Break the stream, so that it goes on elsewhere: now, or after the next item if the method is midway."""
@@ -141,16 +227,40 @@ class Producer:
             text = f"the stream of {self.outlet.what} was ended because its server moves, so the outcome is unknown"
             self.outlet.fail(CalleeExited(text, MOVED))
 
+    def deleted(self) -> None:
+        """Break the stream for good, unless it is its method that deletes the object."""
+        if not self._retires:
+            self._deleted = True
+            text = f"the stream of {self.outlet.what} was ended because its object was deleted"
+            self.outlet.fail(CalleeExited(text, DELETED))
+            self()  # it may have been over already, and midway
+
     def __call__(self) -> None:
         """The outlet is over. The method itself may be running, so it is cancelled in the next turn."""
         self._cell.kernel.loop.call_soon(self._cancel, context=Context())
 
-    def _cancel(self) -> None:
-        if (
-            self._task is not None and self._cell.state == ALIVE
-        ):  # a second cancellation would interrupt its cleanup
-            self._cancelled, self._torn = True, self.is_midway()
+    def _cancel(self, overdue: bool = False) -> None:
+        if self._task is None or self._cancelled or self._cell.state != ALIVE:
+            return  # a second cancellation would interrupt its cleanup
+        midway = not self._deleted and self.is_midway()
+        if midway and not overdue:
+            self._timer = self._cell.kernel.clock.call_later(MIDWAY_S, self._cancel, True)
+        else:
+            self._cancelled, self._torn = True, midway
             self._task.cancel()
+
+
+@contextmanager
+def retiring() -> Iterator[None]:
+    """A deletion in this block spares the stream whose method is running."""
+    producer = _PRODUCER.get()
+    if producer is not None:
+        producer._retires = True
+    try:
+        yield
+    finally:
+        if producer is not None:
+            producer._retires = False
 
 
 def streaming(name: str, method: Callable[..., Items]) -> Callable[..., Coroutine[Any, Any, None]]:
@@ -174,20 +284,28 @@ def streaming(name: str, method: Callable[..., Items]) -> Callable[..., Coroutin
             outlet.begin_exit("closed")
             return
         producer = Producer(cell, outlet)
-        await producer.run(server._quorate_items(items, method, producer))
+        server._quorate_stream(method, producer)
+        await producer.run(items, server._quorate_life)
 
     vars(serve)["_quorate_streams"] = True
     return serve
 
 
+def open_streams(cell: Any) -> list[Producer]:
+    """The streams of a server whose methods run."""
+    outlets = [caller for caller in _callers(cell) if type(caller) is Outlet]
+    return [outlet.on_over for outlet in outlets if type(outlet.on_over) is Producer]
+
+
 def resumable_streams(cell: Any) -> list[Producer] | None:
     """The streams of a server that can go on elsewhere. None if anything else is in progress."""
+    if all(type(caller) is Outlet and (caller.resumes or caller.over) for caller in _callers(cell)):
+        return [producer for producer in open_streams(cell) if not producer.outlet.over]
+    return None
+
+
+def _callers(cell: Any) -> list[object]:
+    """For each message in progress, its caller or None."""
     requests = [call.request for call in (() if cell.optional is None else cell.optional.running)]
-    found: list[Producer] = []
-    for request in filter(None, [*requests, cell.last_message()]):
-        outlet = request.caller if type(request) is Request else None
-        if type(outlet) is not Outlet or not (outlet.resumes or outlet.over):
-            return None
-        if type(outlet.on_over) is Producer:
-            found.append(outlet.on_over)
-    return found
+    messages = filter(None, [*requests, cell.last_message()])
+    return [message.caller if type(message) is Request else None for message in messages]

@@ -9,7 +9,7 @@ from typing import Any, Generic, Self, TypeVar
 from quorate.core.errors import CalleeExited, CallError, NodeDown, NotCallable, QuorateError
 
 from .channel import Inlet
-from .generators import MOVED
+from .generators import DELETED, MOVED
 from .invocation import STREAM
 from .late_calls import Target, Variant
 
@@ -35,6 +35,7 @@ class ReplyStream(Generic[T_co]):
         "_end",
         "_inlet",
         "_kwargs",
+        "_life",
         "_method",
         "_name",
         "_reading",
@@ -46,7 +47,7 @@ class ReplyStream(Generic[T_co]):
     def __init__(
         self, ref: Target, method: object, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> None:
-        self.position = 0
+        self.position = self._life = 0
         self._inlet: Inlet | None = None
         self._ref, self._method, self._name, self._args, self._kwargs = ref, method, name, args, kwargs
         self._resumes = hasattr(method, "_quorate_idempotent")
@@ -139,10 +140,10 @@ class ReplyStream(Generic[T_co]):
                 broken = error
             assert self._inlet is not None
             self._inlet.close()
-            self._inlet, ref = None, ref.within(left_s)
+            self._life, self._inlet, ref = self._inlet.life, None, ref.within(left_s)
 
     async def _open(self, ref: Target) -> Inlet:
-        self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._ref._timeout_s)
+        self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._life, self._ref._timeout_s)
         opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
         call: Callable[..., Any] = ref.call
         try:
@@ -165,4 +166,6 @@ def _nothing_happened(error: QuorateError) -> bool:
 
 
 def _is_break(error: QuorateError) -> bool:
+    if isinstance(error, CalleeExited) and error.reason == DELETED:
+        return False
     return isinstance(error, NodeDown | CalleeExited) and error.outcome == "unknown"

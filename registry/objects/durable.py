@@ -5,7 +5,7 @@ The store has everything that a caller was told. So nothing has to be handed ove
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import partial, wraps
 from inspect import isasyncgenfunction, isawaitable
 from types import CoroutineType
@@ -19,7 +19,7 @@ from quorate.core import (
     call_method,
     current_log,
 )
-from quorate.core.servers.generators import Items, Producer
+from quorate.core.servers.generators import Producer
 from quorate.core.servers.replies import expected_in
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
@@ -60,7 +60,7 @@ class Durable(Singleton[Any]):
     * A caller never learns of a change that is not durable. While the store is away, the reply waits.
     * The changes of one message are saved together. If it crashes, they are not saved.
     * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
-      `yield`, the object starts again from the store.
+      `yield`, it has 30 s to get there. After that, the object starts again from the store.
     * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
       assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
     * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
@@ -148,26 +148,34 @@ class Durable(Singleton[Any]):
             self.state._write()
         await self.state._written()
 
-    async def _quorate_items(self, items: Items, method: object, producer: Producer) -> Items:
+    def _quorate_stream(self, method: object, producer: Producer) -> None:
         state, message, clock = self.state, CURRENT_MESSAGE.get(), self._quorate_cell.kernel.clock
-        save_at = clock.monotonic() + SAVE_S
+        save_at, resumes = clock.monotonic() + SAVE_S, producer.outlet.resumes
         saves = not hasattr(method, "_quorate_yields_unsaved")
         concurrent = hasattr(method, "_quorate_reentrant")
+        waits = saves
         assert message is not None
+
+        async def prepare(item: object) -> object:
+            nonlocal save_at, waits
+            state._changing.pop(message, None)
+            copy = without_views(item)
+            if resumes and state._begin_life(self.fence):
+                waits = True  # a life that a crash has lost would look like a deletion
+            if waits:
+                await (self._quorate_saved_beside() if concurrent else state._saved())
+                waits = saves
+            elif not state._changing and clock.monotonic() >= save_at:
+                save_at = clock.monotonic() + SAVE_S  # a timer may never find the state whole
+                state._write()
+            return copy
+
+        producer.prepare = prepare
         if not concurrent:
             producer.is_midway = lambda: message in state._changing
-        async with aclosing(items):
-            async for item in items:
-                state._changing.pop(message, None)
-                copy = without_views(item)
-                if saves:
-                    await (self._quorate_saved_beside() if concurrent else state._saved())
-                elif (
-                    not state._changing and clock.monotonic() >= save_at
-                ):  # a timer may never find the state whole
-                    save_at = clock.monotonic() + SAVE_S
-                    state._write()
-                yield copy
+
+    def _quorate_life(self) -> int:
+        return self.state._life() or -self.fence
 
     def _quorate_saved_beside(self) -> Awaitable[None]:
         """Save for a reentrant stream. The changes of a message that is in progress belong together, so it decides when."""

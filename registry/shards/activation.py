@@ -23,6 +23,7 @@ from quorate.core import (
     SubjectLogger,
 )
 from quorate.core.distribution.signals import LARGE_BYTES
+from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.children import Children
@@ -465,7 +466,8 @@ class Activation:
             self._retiring = Pending(self.shard.site.task(self._retire(was_suspended=control.suspended)))
             control.suspend()  # `hold` belongs to a move, which may begin or end meanwhile
         if self._retiring is not None:
-            await self._retiring.result()
+            with retiring():
+                await self._retiring.result()
 
     async def _retire(self, *, was_suspended: bool) -> Exception | None:
         assert self.control is not None
@@ -484,12 +486,15 @@ class Activation:
         return None
 
     def deleted(self) -> None:
-        """There is no way back from `retire`: nothing more is saved, and no further message or job begins."""
+        """There is no way back from `retire`: nothing more is saved, no further message or job begins, and streams end."""
         self.step(Event.RETIRE)
         self.hold_jobs()
         self.hold()
         if self.server is not None:
             self.server._quorate_retired()
+        if self.control is not None:
+            for stream in open_streams(self.control.cell):
+                stream.deleted()
 
     async def _end_retired(self, control: ProcessControl) -> None:
         with suppress(CalleeExited):

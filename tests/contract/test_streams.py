@@ -1,11 +1,13 @@
 """Streams of singletons and entities: what is saved before an item, and what a move, a crash or a lost lease does."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
 import quorate
+from quorate.core.servers.channel import WINDOW_ITEMS
+from quorate.core.servers.generators import MIDWAY_S
 from quorate.jepsen_like import Simulation, simulate
 
 from .stage import CALL_S, CLIENT, FIRST, SECOND, on_stage
@@ -63,12 +65,30 @@ class Counter(quorate.Durable):
             await asyncio.sleep(STEP_S)
             yield number
 
-    async def transfer(self, midway):
+    @quorate.raises(TimeoutError)
+    async def limited(self):
+        async with asyncio.timeout(STEP_S):
+            for number in range(1000):
+                self.state["last"] = number
+                yield number
+
+    async def last_words(self):
+        yield "before"
+        await self.retire()
+        yield "after"
+
+    async def close(self):
+        await self.retire()
+
+    async def transfer(self, midway, takes_s):
         try:
             yield "begun"
             if midway:
                 self.state["debit"] = 1
-            await asyncio.sleep(CALL_S)
+            await asyncio.sleep(takes_s)
+            self.state["credit"] = 1
+            yield "done"
+            self.state["more"] = 1
         finally:
             self.state["closed"] = True
 
@@ -88,7 +108,7 @@ def read(stage, one, method, *args, got, via=CLIENT, most=None):
                 if len(got[one.key]) == most:
                     await asyncio.sleep(1)
                     break
-        except quorate.CallError as error:
+        except (quorate.CallError, TimeoutError) as error:
             return type(error)
 
     return stage.sim.start(via, reading())
@@ -183,13 +203,44 @@ async def test_no_line_of_a_generator_runs_after_the_lease(stage):
     assert stage.seen(stage.world.acts.get) == before
 
 
-@pytest.mark.parametrize("midway", [False, True])
+@pytest.mark.parametrize(
+    ("midway", "takes_s", "saved"),
+    [(False, 5, ["closed"]), (True, 5, ["closed", "credit", "debit"]), (True, CALL_S, [])],
+)
 @on_stage(Counter)
-async def test_a_closed_stream_never_saves_half_of_its_changes(stage, midway):
-    await stage.each(lambda one: read(stage, one, "transfer", midway, got={}, most=1))
+async def test_a_closed_stream_never_saves_half_of_its_changes(stage, midway, takes_s, saved):
+    await stage.each(lambda one: read(stage, one, "transfer", midway, takes_s, got={}, most=1))
+    await stage.sim.run_for(2 if saved else MIDWAY_S + 1)
+    assert await stage.ask("read") == stage.all_are(dict.fromkeys(saved, 1))
+    assert stage.seen(stage.world.starts.get) == stage.all_are(1 if saved else 2)
+
+
+@on_stage(Counter)
+async def test_a_timeout_of_the_method_reaches_it_during_a_save(stage):
+    await stage.tell("read")
+    got = {}
+    with stage.slow_writes(0.2):
+        assert set(await stage.each(lambda one: read(stage, one, "limited", got=got))) == {TimeoutError}
+    assert got == stage.all_are([0])
+    assert await stage.ask("read") == stage.all_are({"last": 0})
+    assert stage.seen(stage.world.starts.get) == stage.all_are(1)
+
+
+@on_stage(Counter)
+async def test_a_deletion_ends_open_streams_immediately(stage):
+    _, readers = await begin(stage, "follow", items=1)
+    await stage.tell("close")
+    await stage.until(readers.done, limit_s=2)
+    assert set(await readers) == {quorate.CalleeExited}
     await stage.sim.run_for(2)
-    assert await stage.ask("read") == stage.all_are({} if midway else {"closed": True})
-    assert stage.seen(stage.world.starts.get) == stage.all_are(2 if midway else 1)
+    assert stage.seen(stage.world.starts.get) == stage.all_are(1)
+
+
+@on_stage(Counter)
+async def test_a_method_that_retires_its_object_ends_normally(stage):
+    got, readers = await begin(stage, "last_words", items=2)
+    assert not any(await readers)
+    assert got == stage.all_are(["before", "after"])
 
 
 @on_stage(Counter)
@@ -213,6 +264,91 @@ async def test_the_end_of_a_reentrant_stream_does_not_save_half_of_another_messa
     stage.sim.kill(FIRST)
     await asyncio.gather(calls, readers)
     assert await stage.ask("read") == stage.all_are({})
+
+
+LINES = WINDOW_ITEMS + 10
+
+
+class Log:
+    """Its `lines` outgrow the window, so a reader that pauses has to resume."""
+
+    idle_after_s = 15
+
+    @quorate.idempotent
+    async def lines(self):
+        for number in range(quorate.stream_position(), self.length()):
+            yield number
+
+
+class DurableLog(Log, quorate.Durable):
+    def fill(self):
+        self.state["length"] = LINES
+
+    def empty(self):
+        del self.state["length"]
+
+    def length(self):
+        return self.state.get("length", 0)
+
+
+class LogInMemory(Log, quorate.Singleton):
+    filled = False
+
+    def take_over(self, state):
+        self.filled = bool(state)
+
+    def fill(self):
+        self.filled = True
+
+    def length(self):
+        return LINES * self.filled
+
+
+class LogWithCheckpoint(LogInMemory):
+    async def fill(self):
+        self.filled = True
+        await self.checkpoint(True)
+
+
+@pytest.mark.parametrize(
+    ("cls", "meanwhile", "error"),
+    [
+        (DurableLog, "", None),
+        (DurableLog, "delete", quorate.CalleeExited),
+        (DurableLog, "delete and fill", quorate.CalleeExited),
+        (DurableLog, "empty", quorate.CalleeExited),
+        (LogWithCheckpoint, "", None),
+        (LogWithCheckpoint, "delete", quorate.CalleeExited),
+        (LogInMemory, "", None),
+        (LogInMemory, "delete", quorate.ResultLost),
+    ],
+)
+def test_a_stream_does_not_go_on_across_a_deletion_that_its_reader_has_missed(cls, meanwhile, error):
+    async def story(node):
+        ref, logs = node.entity(cls, "a"), node.entities(cls)
+        assert [number async for number in ref.stream(cls.lines)] == []
+        await ref.call(cls.fill)
+        stream = ref.stream(cls.lines)
+        await anext(stream)
+        await asyncio.sleep(10)
+        if "delete" in meanwhile:
+            assert await logs.delete("a")
+        if "fill" in meanwhile:
+            await ref.call(cls.fill)
+        if "empty" in meanwhile:
+            await ref.call(cls.empty)
+        with pytest.raises(error, match="deleted") if error else nullcontext():
+            _ = [number async for number in stream]
+        assert stream.position == (WINDOW_ITEMS if error else LINES)
+        if meanwhile in ("delete", "empty"):
+            await asyncio.sleep(30)
+            assert await logs.count() == 0
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, exports=[cls]) as sim:
+            await sim.start("n1", story(sim.node("n1")))
+
+    simulate(main)
 
 
 class Feed(quorate.GenServer):

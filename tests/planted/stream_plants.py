@@ -22,7 +22,7 @@ def broken_stream_ends() -> Planted:
         accept(self, message)
         if self._batches and self._batches[-1][0] < 0:
             self._batches.pop()
-            self._batches.append([self.position + self.waiting(), 0, [], []])
+            self._batches.append([self.position + self.waiting(), 0, [], [], 0])
 
     return patch.object(Inlet, "accept", ending)
 
@@ -35,13 +35,12 @@ def stream_resumed_too_early() -> Planted:
 
 def item_before_its_save() -> Planted:
     """Each generator counts as one that has opted out of saving."""
-    items = Durable._quorate_items
+    set_up = Durable._quorate_stream
 
-    def unsaved(self: Durable, generator: Any, method: Any, producer: Producer) -> Any:
-        opted_out = type("Method", (), {**vars(method), "_quorate_yields_unsaved": True})
-        return items(self, generator, opted_out, producer)
+    def unsaved(self: Durable, method: Any, producer: Producer) -> None:
+        set_up(self, type("Method", (), {**vars(method), "_quorate_yields_unsaved": True}), producer)
 
-    return patch.object(Durable, "_quorate_items", unsaved)
+    return patch.object(Durable, "_quorate_stream", unsaved)
 
 
 class Counter(Durable):

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -89,6 +90,26 @@ class Source(GenServer):
         self.positions.append(0)
         for number in range(lengths[len(self.positions) - 1]):
             yield number
+
+    @raises(TimeoutError)
+    async def limited(self, goes_on: bool) -> AsyncIterator[int]:
+        while self.yielded < 2 * WINDOW_ITEMS:
+            try:
+                async with asyncio.timeout(1):
+                    while self.yielded < 2 * WINDOW_ITEMS:
+                        self.yielded += 1
+                        yield self.yielded - 1
+            except TimeoutError:
+                if not goes_on:
+                    raise
+
+    async def swallow(self, then_yields: bool) -> AsyncIterator[int]:
+        with suppress(asyncio.CancelledError):
+            yield 0
+            self.began.set()
+            await asyncio.Event().wait()
+        if then_yields:
+            yield 1
 
     def plain(self) -> int:
         return 1
@@ -216,6 +237,37 @@ def test_a_stream_that_breaks_raises_and_its_method_is_cancelled(play: Play, how
         await nothing_is_left(a, b)
 
     play.two(main)
+
+
+@pytest.mark.parametrize("then_yields", [False, True])
+def test_a_method_that_swallows_its_abort_does_not_end_normally(anywhere: Play, then_yields: bool) -> None:
+    async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
+        ref, server = await source(a, b)
+        stream = ref.stream(Source.swallow, then_yields)
+        await anext(stream)
+        await server.began.wait()
+        b.exit(ref.pid, "shutdown")
+        with pytest.raises(CalleeExited):
+            await anext(stream)
+
+    anywhere.two(main)
+
+
+def test_a_timeout_of_the_method_reaches_it_while_it_waits_for_the_reader() -> None:
+    async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
+        for goes_on in (False, True):
+            ref, server = await sim.start("n2", source(a, b))
+            stream = ref.stream(Source.limited, goes_on)
+            await anext(stream)
+            await asyncio.sleep(4)
+            assert server.yielded == WINDOW_ITEMS + goes_on
+            with nullcontext() if goes_on else pytest.raises(TimeoutError):
+                async for number in stream:
+                    assert number == stream.position - 1
+            assert stream.position == server.yielded == WINDOW_ITEMS * (1 + goes_on)
+            assert await ref.call(Source.plain) == 1
+
+    simulated(main)
 
 
 def test_a_stream_waits_for_room_in_the_send_queue(play: Play) -> None:
