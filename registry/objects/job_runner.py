@@ -1,6 +1,7 @@
 """Runs one job of a singleton at its times. The shell of `job_machine.py`.
 
-Each job has a process beside the handlers of its singleton, and never two runs at a time.
+Each job has a process beside the handlers of its singleton, and never two runs at a time. The store gets the result of a run only
+when the state that the run has changed is saved.
 """
 
 import asyncio
@@ -135,14 +136,14 @@ class JobRunner:
             if record is None or record.run != run:
                 return
             result, error = await self._call(run)
-            if self._schedule.repeats:
-                await self._job.save()
+            await self._job.save()
         except (asyncio.CancelledError, Interrupted):
             if self._work.held:  # by an orderly move or stop
                 with suppress(TimeoutError, QuorateError):
                     async with timeout(self._clock, PUT_BACK_S):
                         await self._change(lambda record, now: machine.put_back(record, run, now))
             raise
+        self._records.count(result)
         await self._change(lambda record, now: machine.ended(record, run, result, _in_words(error), now))
         self._trusted = True
         _pass_on(error)
@@ -151,6 +152,7 @@ class JobRunner:
         """Make a run without waiting for the store."""
         machine = self._machine
         result, error = await self._call(run)
+        self._records.count(result)
         now = self._clock.wall()
         outcome = machine.outcome(run, result, _in_words(error), now)
         if (self._report is None or self._report.done()) and machine.worth_reporting(record, outcome, now):
@@ -158,7 +160,9 @@ class JobRunner:
         _pass_on(error)
 
     async def _reporting(self, outcome: Outcome) -> None:
-        with suppress(QuorateError):  # it only informs
+        # A report only informs, and a state that cannot be saved ends its singleton.
+        with suppress(QuorateError, RuntimeError):
+            await self._job.save()
             await self._change(lambda record, now: self._machine.reported(record, outcome, now))
 
     async def _call(self, run: Run) -> tuple[str, BaseException | None]:
@@ -178,7 +182,6 @@ class JobRunner:
         if isinstance(error, Interrupted):
             raise error
         if error is None or (isinstance(error, Exit) and error.reason == NORMAL):
-            self._records.count(OK)
             return OK, None
         return self._failed(FAILED, error.error if isinstance(error, CallerError) else error)
 
@@ -208,7 +211,6 @@ class JobRunner:
     # The log
 
     def _failed(self, result: str, error: BaseException) -> tuple[str, BaseException]:
-        self._records.count(result)
         text = "the job %s has failed, and runs again at its next time"
         if result == TIMED_OUT or (isinstance(error, ChildFailed) and error.__cause__ is None):
             self._log.error(f"{text}: %s", self._job.label, error)

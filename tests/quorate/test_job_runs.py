@@ -436,3 +436,36 @@ def test_a_command_gets_through_although_the_owner_writes_without_a_break(leads:
             assert status.state == "paused" and len(runs) < before + 20
 
     simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("declare", "shared"),
+    [
+        (quorate.every(20), False),
+        (quorate.every(20, missed="once", repeat=False), False),
+        (quorate.every(20), True),  # sampled
+    ],
+)
+def test_a_run_is_shown_only_when_its_changes_are_saved(declare: Any, shared: bool) -> None:
+    class Billing(quorate.Durable, name="worker"):
+        partitioned = shared
+
+        @declare
+        async def work(self) -> None:
+            self.state["runs"] = self.runs() + 1
+
+        def runs(self) -> int:
+            return int(self.state.get("runs", 0))
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[Billing]) as sim:
+            one, name = Cluster(sim), Name(Billing, "w")
+            await sim.start("n1", one.node.singleton(name))
+            await sim.run_for(1)
+            while (await one.status()).last_result != "ok":
+                await sim.run_for(0.2)
+            await one.restart(Billing, for_s=10)
+            ref = await sim.start("n1", one.node.singleton(name))
+            assert await sim.start("n1", ref.call(Billing.runs)) == 1
+
+    simulate(main)
