@@ -7,11 +7,14 @@ A delivery is recorded before its method is called. If its end is not recorded, 
 object or its node. It is then repeated after growing delays, and given up after `ATTEMPTS` interruptions in a row. A method that
 raises is repeated without limit.
 
-A reminder that is replaced while its method runs, or by a start after it has come due, is still owed. It is kept under a second name
-(`OWED`) until it was handled.
+A reminder is still owed if it is replaced while its method runs, or by a start after it has come due, or if its own method cancels it.
+It is kept under a second name (`OWED`) until it was handled. Any other cancellation, and `retire`, also drop what is owed.
+
+The beginnings and ends of deliveries that wait for the store together share one write.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -52,6 +55,7 @@ WAIT_S = 60.0  # at most, before the wall clock is read again, because it may ha
 SET_S = 1.0  # by which the wall clock may move against the monotonic one unnoticed
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most
+SHARED = 2 * UNDER_WAY  # beginnings and ends of deliveries in one write, at most
 REMINDER_BYTES = 16 * 1024  # of its name and its arguments
 LATEST = 2.0**36  # in seconds since 1970; two thousand years from now
 OWED = "\0owed"  # at the end of a name
@@ -181,6 +185,13 @@ class Reminder:
         return Reminder(*unpack(part), *unpack(data)[:10])
 
 
+Following = Callable[[float], Reminder | None]  # what replaces a reminder, at a time
+Steps = dict[Reminder, Following | None]  # ends of deliveries, and beginnings (None)
+
+# The reminder whose method has called this code.
+_DELIVERED: ContextVar[Reminder | None] = ContextVar("delivered", default=None)
+
+
 def statuses_in(parts: Mapping[bytes, bytes], key: bytes) -> list[ReminderStatus]:
     """The reminders of one entity, from the stored ones of its partition."""
     return _statuses(Reminder.decode(part, data) for part, data in parts.items() if unpack(part)[0] == key)
@@ -240,10 +251,12 @@ class Due:
             return
         try:
             reminder.runs = True
+            _DELIVERED.set(reminder)
             try:
                 await call()
             finally:
                 reminder.runs = False
+                _DELIVERED.set(None)
         except (Exception, SystemExit, Exit) as error:
             on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
             failed = partial(reminder.postponed, error=safe_repr(error, 200))
@@ -337,6 +350,7 @@ class Reminders:
         self._numbers = count()
         self._under_way: dict[Reminder, float] = {}  # since when; the oldest first
         self._loading: Pending[None] | None = None
+        self._shared: tuple[Steps, Pending[None]] | None = None  # the write that further steps may join
         self._timer: Timer | None = None
         self._looks_at = inf
 
@@ -391,10 +405,21 @@ class Reminders:
         await self._change(reminder.key, changes).result()
 
     def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
-        """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any."""
+        """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any.
 
-        def changes() -> dict[str, None]:
-            return {one: None for one in self._by_key.get(key, {}) if name in (None, one.removesuffix(OWED))}
+        If a reminder cancels itself by name, its delivery is still owed, because the changes of its method are not saved yet.
+        """
+        caller = _DELIVERED.get()
+        spared = caller if caller is not None and caller.runs else None
+
+        def changes() -> dict[str, Reminder | None]:
+            own = self._by_key.get(key, {})
+            if name is None:
+                return dict.fromkeys(own)
+            new: dict[str, Reminder | None] = {one: None for one in (name + OWED, name) if one in own}
+            if any(own[one] is spared for one in new):
+                new[name + OWED] = spared
+            return new
 
         return None if self._loading is None else self._change(key, changes)
 
@@ -405,17 +430,10 @@ class Reminders:
 
     async def begin(self, reminder: Reminder) -> None:
         """Record that a delivery begins, if the reminder is current."""
+        await self._record(reminder, None)
 
-        async def attempt() -> None:
-            if self.is_current(reminder):
-                record = replace(reminder, begun=True).encode(reminder.name)
-                await self._owned.save_reminders({pack([reminder.key, reminder.name]): record})
-                reminder.begun = True
-
-        await self._owned.run(attempt).result()
-
-    async def handled(self, reminder: Reminder, following: Callable[[float], Reminder | None]) -> None:
-        await self._replace(reminder, following).result()
+    async def handled(self, reminder: Reminder, following: Following) -> None:
+        await self._record(reminder, following)
 
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
         self._under_way.pop(reminder, None)
@@ -464,7 +482,41 @@ class Reminders:
     def _term(self, key: bytes) -> object:
         return decode_name(key or self._owned.name)
 
-    def _replace(self, reminder: Reminder, following: Callable[[float], Reminder | None]) -> Pending[None]:
+    async def _record(self, reminder: Reminder, following: Following | None) -> None:
+        """Store a step of a delivery, in a write that has not begun if there is one.
+
+        So it may overtake writes of states. It depends on none, because a method returns when its changes are saved.
+        """
+        if self._shared is None or len(self._shared[0]) >= SHARED:
+            first: Steps = {}
+            self._shared = first, self._owned.run(partial(self._store, first))
+        steps, write = self._shared
+        steps[reminder] = following
+        try:
+            await write.result()
+        except TooLarge:  # it may fit alone
+            await self._owned.run(partial(self._store, {reminder: following})).result()
+
+    async def _store(self, steps: Steps) -> None:
+        if self._shared is not None and self._shared[0] is steps:
+            self._shared = None
+        now = self._clock.wall()
+        new = {
+            one: replace(one, begun=True) if following is None else following(now)
+            for one, following in steps.items()
+            if self.is_current(one)
+        }
+        if new:
+            await self._owned.save_reminders(
+                {pack([one.key, one.name]): to.encode(one.name) if to else None for one, to in new.items()}
+            )
+        for one, later in new.items():
+            if steps[one] is None:
+                one.begun = True
+            else:
+                self._put(one.key, one.name, later)
+
+    def _replace(self, reminder: Reminder, following: Following) -> Pending[None]:
         return self._change(
             reminder.key,
             lambda: {reminder.name: following(self._clock.wall())} if self.is_current(reminder) else {},
@@ -480,6 +532,7 @@ class Reminders:
             for name, reminder in new.items():
                 self._put(key, name, reminder)
 
+        self._shared = None  # later steps must not overtake this change
         return self._owned.run(attempt)
 
     def _put(self, key: bytes, name: str, reminder: Reminder | None) -> None:
