@@ -43,7 +43,7 @@ from quorate.core import ConfigError, safe_repr, sleep, slices
 from quorate.node import Node
 from quorate.registry.records.job_records import AHEAD_S, FAILED, OK, JobRecord
 
-from .tenure import Declaration, Tenure, compete, in_words, time_of
+from .tenure import UNKNOWN, Declaration, Tenure, compete, in_words, time_of
 
 log = logging.getLogger("quorate.integrations")
 
@@ -159,8 +159,12 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
         job, record = self.get_job(id), tenure.stored(id)
         if job is not None and (id not in self._continued or record.restart or record.reset):
             self._continued.add(id)
-            if job.next_run_time is not None and (record.done or record.declared):
-                self._move(job, await _next_run(job, record, datetime.now(self.timezone)))
+            now = datetime.now(self.timezone)
+            if job.next_run_time is None:
+                if left := await _run_before_end(job, record, now):
+                    self._move(job, left)
+            elif record.done or record.declared:
+                self._move(job, await _next_run(job, record, now))
             job = self.get_job(id)
         if job is None:
             self._continued.discard(id)
@@ -328,6 +332,24 @@ async def _next_run(job: Job, record: JobRecord, now: datetime) -> datetime | No
         return due if due > now else await _first_after(job, due, now, [due])
     following = await _first_after(job, last, now) if record.done else None
     return following or (own if own > last else None)
+
+
+async def _run_before_end(job: Job, record: JobRecord, now: datetime) -> datetime | None:
+    """The time with which a job goes on that has none in this process; None if it is paused or over.
+
+    An interval begins anew in each process, so its first time may be after its `end_date` while the recorded one is not.
+    """
+    end, times = getattr(job.trigger, "end_date", None), _declaration(job)
+    if not isinstance(end, datetime) or job.trigger.get_next_fire_time(None, now) is not None:
+        return None
+    if record.declared == UNKNOWN and times.continues(record):
+        return await _first_after(job, time_of(record.done), now)
+    if record.declared != times.text or record.due is None or not record.done < record.due <= end.timestamp():
+        return None
+    due = time_of(record.due).astimezone(now.tzinfo)
+    if due > now:
+        return due
+    return await _first_after(job, due, now, [due]) if times.continues(record) else None
 
 
 async def _first_after(

@@ -23,7 +23,7 @@ from celery import beat, schedules
 
 from quorate.client import connect
 from quorate.core import ConfigError, safe_repr
-from quorate.registry.records.job_records import FAILED
+from quorate.registry.records.job_records import FAILED, JobRecord
 
 from .tenure import Declaration, Tenure, compete, in_words, time_of
 
@@ -42,6 +42,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         self._won: Tenure | None = None  # only the node's thread uses it
         self._tenure: Tenure | None = None  # that to which the entries belong
         self._followed: dict[str, Any] = {}  # the schedules that have been declared in that tenure
+        self._dues: dict[str, datetime | None] = {}  # the next times that their records show
         self._commanded: deque[str] = deque()  # the node's thread appends
         self._connected = self._ticking = False
         super().__init__(*args, **kwargs)
@@ -83,6 +84,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
             if (won := self._client.run(self._current())) is None:
                 return POLL_S
             self._follow(won)
+            self._pass_skipped(won)
             wait_s: float = super().tick(*args, **kwargs)
             return min(wait_s, COMMANDS_S)
         finally:
@@ -92,7 +94,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         """Record the run, and send the task unless the claim has been lost."""
         assert self._tenure is not None
         following = self.data[entry.name]  # `tick` has set its last run
-        if self._client.run(self._tenure.record(entry.name, following.last_run_at, _due(following))):
+        self._dues[entry.name] = due = _due(following)
+        if self._client.run(self._tenure.record(entry.name, following.last_run_at, due)):
             super().apply_entry(entry, producer)
 
     def apply_async(self, entry: Any, *args: Any, **kwargs: Any) -> Any:
@@ -125,6 +128,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         for name in [name for name in self._followed if name not in self.data]:
             self._client.run(tenure.undeclare(name))
             del self._followed[name]
+            self._dues.pop(name, None)
         changed = [
             name for name, entry in self.data.items() if self._followed.get(name) is not entry.schedule
         ]
@@ -136,6 +140,16 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
                 self._followed[name], self._heap = entry.schedule, None
                 if self._client.run(tenure.begin_by_hand(name)):
                     super().apply_entry(entry, self.producer)
+
+    def _pass_skipped(self, tenure: Tenure) -> None:
+        """Record the next time of each entry whose recorded one Celery has skipped."""
+        if self.app.conf.beat_cron_starting_deadline is None:
+            return
+        for name, entry in self.data.items():
+            shown = self._dues.get(name)
+            if shown and shown < (now := entry.default_now()) and (due := _due(entry)) and due > now:
+                self._dues[name], times = due, _declaration(entry.schedule, self.app.timezone)
+                self._client.run(tenure.declare(name, JobRecord(), times, due))  # it carries out no command
 
     # -- in the thread of the node -------------------------------------------------------------------------
 
@@ -158,9 +172,11 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
         """Continue an entry after its last run in any process, or begin its period. That is recorded, so restarts do not postpone it."""
         record, times = tenure.stored(entry.name), _declaration(entry.schedule, self.app.timezone)
         if record.done:
-            last = time_of(record.done).astimezone(self.app.timezone)
-            entry.last_run_at = last if times.continues(record) else max(last, entry.default_now())
-        await tenure.declare(entry.name, record, times, _due(entry), since=entry.last_run_at)
+            now = entry.default_now()  # a crontab may read its hours in the zone of its `nowfun`
+            last = time_of(record.done).astimezone(now.tzinfo or self.app.timezone)
+            entry.last_run_at = last if times.continues(record) else max(last, now)
+        self._dues[entry.name] = due = _due(entry)
+        await tenure.declare(entry.name, record, times, due, since=entry.last_run_at)
 
 
 async def _declared(tenure: Tenure) -> list[str]:
@@ -183,8 +199,12 @@ def _declaration(schedule: Any, zone: object) -> Declaration:
 
 
 def _due(entry: Any) -> datetime | None:
-    """The next time of an entry, if its schedule can tell."""
+    """The next time of an entry, if its schedule can tell. Times beyond `beat_cron_starting_deadline` are skipped."""
     with suppress(Exception):  # a schedule needs only `is_due`, whose errors beat logs
-        due: datetime = entry.default_now() + entry.schedule.remaining_estimate(entry.last_run_at)
+        schedule, now = entry.schedule, entry.default_now()
+        left = schedule.remaining_estimate(entry.last_run_at)
+        if isinstance(schedule, schedules.crontab) and left.total_seconds() < 0 and not entry.is_due()[0]:
+            left = schedule.remaining_estimate(now)
+        due: datetime = now + left
         return due
     return None

@@ -439,3 +439,21 @@ def test_a_run_that_ends_with_its_owner_is_shown_and_not_repeated(caplog: pytest
             await second.scheduler.close()
 
     run(main())
+
+
+def test_the_next_owner_keeps_the_last_run_before_an_end_date() -> None:
+    async def main() -> None:
+        due = datetime.now(UTC) + HOUR
+        async with two() as (first, second):
+            for id, own, end in [("kept", due, HOUR), ("shortened", due, -HOUR / 2), ("paused", None, HOUR)]:
+                first.scheduler.add_job(
+                    nothing, "interval", days=1, end_date=due + HOUR, next_run_time=own, id=id
+                )
+                second.scheduler.add_job(nothing, "interval", days=1, end_date=due + end, id=id)
+            await first.settled("first")
+            await first.scheduler.close()
+            await second.settled("second")
+            times = {job.id: job.next_run_time for job in second.scheduler.get_jobs()}
+            assert times == {"kept": due, "shortened": None, "paused": None}
+
+    run(main())

@@ -3,8 +3,9 @@
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from celery import Celery
@@ -164,3 +165,26 @@ def test_creating_it_does_not_connect_because_beat_may_do_that_in_its_signal_han
         "quorate.integrations.celery.connect", lambda *args, **options: pytest.fail("it connects")
     )
     Beat().close()
+
+
+@pytest.mark.long
+def test_a_time_beyond_the_starting_deadline_is_not_shown_as_the_next_one(cluster: None) -> None:
+    schedule = crontab(minute=0, hour=(datetime.now(UTC).hour + 2) % 24)
+    with closing(Beat(schedule=schedule)) as beat:
+        beat.app.conf.beat_cron_starting_deadline = 60
+        beat.take_over()
+        first = beat.jobs()[0].next_at
+        beat.ahead = 5 * HOUR  # as if it had hung
+        beat.tick()
+        following = beat.jobs()[0].next_at
+        assert first and following and beat.sent == []
+        assert round((following - first) / HOUR) == 24
+
+
+@pytest.mark.long
+def test_the_last_run_is_restored_in_the_zone_of_the_schedule(cluster: None) -> None:
+    zone = ZoneInfo("America/New_York")
+    for _ in range(2):
+        with closing(Beat(schedule=crontab(minute=0, hour=7, nowfun=lambda: datetime.now(zone)))) as beat:
+            beat.take_over()
+            assert beat.data["hourly"].last_run_at.tzinfo is zone
