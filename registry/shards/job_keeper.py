@@ -87,11 +87,17 @@ class JobKeeper:
         } | records
 
     async def _write(self, change: Callable[[dict[str, JobRecord]], dict[str, JobRecord]]) -> None:
+        paused: list[str] = []  # jobs that this write finds gone
+
         def write() -> Write | None:
             last, guards = self._record.last, self._exists()
+            paused.clear()
             if guards is None:
                 return None
             records = change(self._records(last))
+            paused.extend(
+                job for job, one in records.items() if one.paused and one.declared and job not in self._jobs
+            )
             records = {job: one for job, one in records.items() if job in self._jobs} | undeclared(
                 {job: one for job, one in records.items() if job not in self._jobs}
             )
@@ -102,6 +108,13 @@ class JobKeeper:
         self._latest()
         if not await self._lease.persist(partial(self._record.write, self._lease, write)):
             raise ClaimLost(decode_name(self._name), self._lease.fence)
+        for job in paused:
+            term = decode_name(self._name)
+            log_about(self._site.node, term).warning(
+                "%r no longer has the job %s, which was paused. If you have renamed it, it now runs: pause it again",
+                term,
+                job,
+            )
 
     async def _after_commands(self) -> None:
         """Let a command write first, if it has asked for that. It may have been cancelled, so each request is waited for only once."""

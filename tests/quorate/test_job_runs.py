@@ -469,3 +469,29 @@ def test_a_run_is_shown_only_when_its_changes_are_saved(declare: Any, shared: bo
             assert await sim.start("n1", ref.call(Billing.runs)) == 1
 
     simulate(main)
+
+
+def test_a_paused_job_that_is_renamed_runs_and_warns_once(caplog: pytest.LogCaptureFixture) -> None:
+    runs: list[float] = []
+    before = singleton(quorate.every(5), [])
+
+    class Renamed(quorate.Singleton[None], name="worker"):
+        @quorate.every(5)
+        async def toil(self, at: datetime) -> None:
+            runs.append(at.timestamp())
+
+        @quorate.every(5)
+        async def other(self) -> None:
+            pass
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[before]) as sim:
+            one = Cluster(sim)
+            await sim.start("n1", one.node.singleton(Name(before, "w")))
+            await sim.run_for(1)
+            await one.command("pause")
+            await one.restart(Renamed)
+            await one.restart(Renamed)
+            assert runs and caplog.text.count("no longer has the job work, which was paused") == 1
+
+    simulate(main)
