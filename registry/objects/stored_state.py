@@ -312,6 +312,14 @@ class StoredState:
     def _has_content(self) -> bool:
         return bool(self._values) or len(self._tables) > (b"" in self._tables)
 
+    def _drop_marks(self) -> None:
+        """A state that was emptied leaves only its kept replies in the store. Its version is stored again with the next change."""
+        if self._life():
+            self._change_apart(LIFE, None)
+        if self._own_rows().keys() == {VERSION[1:]}:
+            self._first = {VERSION: self._own_rows()[VERSION[1:]]}
+            self._change_apart(VERSION, None)
+
     def _end(self, message: Message, *, completed: bool) -> None:
         """A message is over. If it was not `completed`, its changes must not be saved, so all unsaved ones are dropped."""
         message.over = True
@@ -435,8 +443,8 @@ class StoredState:
         if self._next_write is not None:
             self._next_write.set()
             self._next_write = None
-        if self._unsaved and not self._values and not self._has_content() and self._life():
-            self._change_apart(LIFE, None)
+        if self._unsaved and not self._values and not self._has_content():
+            self._drop_marks()
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
         self._replaced.clear()
