@@ -184,7 +184,8 @@ class Reports:
             case "pause-job" | "resume-job" | "reset-job":
                 await getattr(self._jobs, action.removesuffix("-job"))(name, job)
             case "delete-entity":
-                return await self._entities.delete(*map(str, target))
+                kind, key = cast("list[Any]", target)
+                return await self._entities.delete(str(kind), str(key))
             case "cordon" | "uncordon":
                 singletons.cordoned = action == "cordon"
             case "drain":
