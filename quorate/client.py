@@ -13,7 +13,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
 from types import TracebackType
@@ -24,6 +24,8 @@ from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
 from quorate.core.values.exports import declared
 from quorate.registry import Name, Singleton, Topic
+from quorate.registry.entities.coverage import PATIENCE_S
+from quorate.registry.entities.entities import CONCURRENCY, Entities, EntityInfo, EntityResult
 from quorate.registry.groups.topic import GroupName
 
 from .loop import loop_factory
@@ -155,6 +157,72 @@ class SyncStream(Generic[R_co]):
         self.close()
 
 
+class SyncEntities(Generic[One]):
+    """`Entities` for code without an event loop. Its methods also raise the errors of `Node.entities`."""
+
+    def __init__(self, client: "SyncClient", find: Callable[[Node], Entities[One]]) -> None:
+        self._client = client
+        self._find = find
+
+    def __iter__(self) -> Iterator[Any]:
+        return self.keys()
+
+    def keys(self, prefix: str = "") -> Iterator[Any]:
+        """Iterate over the keys. See `Entities.keys`."""
+        return self._iterate(lambda entities: entities.keys(prefix))
+
+    def count(self, prefix: str = "") -> int:
+        """The number of `keys`. See `Entities.count`."""
+        return self._run(lambda entities: entities.count(prefix))
+
+    def show(self, key: object) -> EntityInfo | None:
+        """Describe one entity without starting it, or return None. See `Entities.show`."""
+        return self._run(lambda entities: entities.show(key))
+
+    def delete(self, key: object) -> bool:
+        """Delete an entity. Returns False if there was none. See `Entities.delete`."""
+        return self._run(lambda entities: entities.delete(key))
+
+    @overload
+    def each(
+        self,
+        method: Callable[Concatenate[One, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Iterator[EntityResult[R]]: ...
+    @overload
+    def each(
+        self, method: Callable[Concatenate[One, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Iterator[EntityResult[R]]: ...
+    def each(
+        self, method: Callable[Concatenate[One, P], Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Iterator[EntityResult[Any]]:
+        """Call a method of each entity, and iterate over the outcomes. See `Entities.each`."""
+        return self._iterate(lambda entities: entities.each(method, *args, **kwargs))
+
+    def _run(self, work: Callable[[Entities[One]], Awaitable[R]]) -> R:
+        async def run(node: Node) -> R:
+            return await work(self._find(node))
+
+        return self._client._with_node(run)
+
+    def _iterate(self, begin: Callable[[Entities[One]], AsyncGenerator[R, None]]) -> Iterator[R]:
+        """After `break`, the event loop closes the async generator, because nothing refers to it any more."""
+        node, thread = self._client._running()
+
+        async def generator() -> AsyncGenerator[R, None]:
+            return begin(self._find(node))
+
+        async def step() -> R:
+            return await anext(items)
+
+        items = thread.run(generator())
+        with suppress(StopAsyncIteration):
+            while True:
+                yield thread.run(step())
+
+
 class LoopThread:
     """An event loop in a thread of its own. It does not exist in forked processes."""
 
@@ -278,6 +346,14 @@ class SyncClient:
             return node.entity(kind, key)
 
         return SyncRef(self, find)
+
+    def entities(
+        self, kind: type[One], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
+    ) -> SyncEntities[One]:
+        """Return all entities of a class immediately, to list, count, show, delete or call them. See `Node.entities`."""
+        return SyncEntities(
+            self, lambda node: node.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
+        )
 
     def whereis(self, name: Name[S]) -> SyncRef[S] | None:
         """Find the process with a registered name. See `Registry.whereis`."""
