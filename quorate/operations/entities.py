@@ -77,7 +77,7 @@ class EntityOperations:
         """Raises `NotASingleton`."""
         catalog, kinds = self._singletons().catalog, await self._kinds()
         for given in (str(name), str(name).replace(":", ".")):
-            if (kind := identity_of(catalog.site.store, given)) in kinds:
+            if (kind := await self._singletons().confirmed_identity(given)) in kinds:
                 return Coverage(catalog, kind)
         raise NotASingleton(
             f"the cluster knows no class {name!r:.200}; it knows {', '.join(map(repr, kinds[:50])) or 'none'}"

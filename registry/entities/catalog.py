@@ -2,6 +2,7 @@
 
 An entity exists while it runs, or has a checkpoint, a stored state or a reminder. Only the owner of a partition knows which ones run.
 For a partition without an owner, any node with the right state store can answer. `coverage.py` asks.
+Only the owner may trust its copy of the store, because nobody else writes the records of its partition.
 
 The stores order keys in different ways. So a page has the lowest keys after a given one, and each page reads all keys of its partition.
 Up to some five million entities of a class, one page is enough for each partition.
@@ -151,7 +152,7 @@ class Catalog:
             return seen
 
         await self._add_running(shard, found)
-        async for some in slices(await self._reminders(name), AT_ONCE):
+        async for some in slices(await self._reminders(name, shard), AT_ONCE):
             found.add([unpack(part)[0] for part in some])
         await self._add_checkpoints(name, found)
         problem = await self._read_states(name, shard, add_states)
@@ -172,7 +173,7 @@ class Catalog:
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
         problem = await self._read_states(name, shard, load)
         reminders: list[list[Any]] = []
-        async for some in slices((await self._reminders(name)).items(), AT_ONCE):
+        async for some in slices((await self._reminders(name, shard)).items(), AT_ONCE):
             for part, data in some:
                 of, called = unpack(part)
                 if of == key:
@@ -215,9 +216,10 @@ class Catalog:
             async for some in slices(list(shard.active), AT_ONCE):
                 found.add([key for key in some if _fence_of(shard, key)])
 
-    async def _reminders(self, name: bytes) -> dict[bytes, bytes]:
-        stores = self._stores
-        return await stores.reminders.load(reminders_of(name), b"") if stores.has_reminders(name) else {}
+    async def _reminders(self, name: bytes, shard: Shard | None) -> dict[bytes, bytes]:
+        if shard is not None and not self._stores.has_reminders(name):
+            return {}
+        return await self._stores.reminders.load(reminders_of(name), b"")
 
     async def _add_checkpoints(self, name: bytes, found: Lowest) -> None:
         head, after = entity_key(name, b""), b""
@@ -236,7 +238,10 @@ class Catalog:
 
         Returns why they cannot be read, or "".
         """
-        states, stored = self._stores.states, Stored.decode(self.site.store.peek(STORED + name).value)
+        states, store = self._stores.states, self.site.store
+        stored = Stored.decode(
+            await store.get(STORED + name) if shard is None else store.peek(STORED + name).value
+        )
         inherited = self._stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
         if not stored.store and not inherited:
             return ""

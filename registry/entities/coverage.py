@@ -1,7 +1,7 @@
 """Asks the partitions of a class about their entities, and records those that do not answer. (The model is riak_core's coverage.)
 
 A question goes to the owner of its partition, and is repeated while that moves or fails over. Without an owner, it goes to a node that
-can run the class, because that one has the right state store; or else to this node. `catalog.py` answers.
+can run the class, because that one has the right state store; or, if there is none, to this node. `catalog.py` answers.
 
 A node that has not answered in time is not asked again. For its partitions, this node reads what it can from the stores, and
 records them as `missing`.
@@ -10,13 +10,14 @@ records them as `missing`.
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from itertools import islice
 from typing import Any
 
-from quorate.core import CallTimeout, NoProcess, RemoteError, node_itself, sleep, timeout
+from quorate.core import CallTimeout, DecodeError, NoProcess, RemoteError, node_itself, sleep, timeout
 from quorate.registry.errors import IncompleteListing
 from quorate.registry.records.keys import (
+    MEMBERS,
     PARTITION,
     PARTITIONS,
     WANTS,
@@ -26,6 +27,7 @@ from quorate.registry.records.keys import (
     partition_named,
     partition_of,
 )
+from quorate.registry.records.members import Member, decode_member
 from quorate.registry.shards.site import Site
 
 from .catalog import SERVICE, Catalog, KeyPage, Look
@@ -62,6 +64,7 @@ class Coverage:
         self._site = catalog.site
         self._patience_s = patience_s
         self._given_up: dict[str, str] = {}  # nodes, and why
+        self._none_suits = False  # the store has confirmed that no node can run the class
 
     def require_complete(self, found: int) -> None:
         """Raise `IncompleteListing` if a partition is missing."""
@@ -149,7 +152,7 @@ class Coverage:
         site, began = self._site, self._site.now()
         while True:
             owner = None if name is None else site.directory.owners.get(name)
-            node = self._reader() if owner is None else owner.node
+            node = await self._reader() if owner is None else owner.node
             if why := self._why_not(node):
                 return why
             try:
@@ -168,10 +171,27 @@ class Coverage:
         reply: Sequence[Any] = await site.kernel.call(node_itself(node), SERVICE, question, {}, limit_s)
         return reply
 
-    def _reader(self) -> str:
-        own, members = self._site.node, self._site.directory.members.values()
-        able = [one.node for one in members if one.suits(self.kind) and not self._why_not(one.node)]
-        return min(able, key=lambda name: (name != own.name, not own.is_linked(name), name), default=own.name)
+    async def _reader(self) -> str:
+        """The node to ask instead of an owner. It may be one that cannot be asked, if this node may lack its state store."""
+        site, own = self._site, self._site.node
+        able = [one.node for one in site.directory.members.values() if one.suits(self.kind)]
+        if site.stores.tenancy is not None:
+            able = [name for name in able if not self._why_not(name)]
+        elif not able and not self._none_suits:  # this node's copy of the store may be behind
+            able = [one.node for one in await self._members() if one.suits(self.kind)]
+            self._none_suits = not able
+        return min(
+            able,
+            key=lambda name: (bool(self._why_not(name)), name != own.name, not own.is_linked(name), name),
+            default=own.name,
+        )
+
+    async def _members(self) -> list[Member]:
+        found = []
+        for item in await self._site.store.range(MEMBERS):
+            with suppress(DecodeError):  # the directory reports it
+                found.append(decode_member(self._site.codec, item))
+        return found
 
     def _why_not(self, node: str) -> str:
         own = self._site.node

@@ -1,8 +1,8 @@
 """`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import aclosing, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
@@ -18,8 +18,8 @@ from quorate.registry.records.keys import (
     entity_key,
     partition_of,
 )
-from quorate.registry.routing.messages import DELETE, ENTITY
-from quorate.registry.routing.router import Router
+from quorate.registry.routing.messages import DELETE, ENTITY, IF_EXISTS, NO_ENTITY
+from quorate.registry.routing.router import EntityRef, Router
 
 from .catalog import AT_ONCE, Catalog
 from .contents import plain_state, typed_state
@@ -76,6 +76,26 @@ class EntityInfo:
     error: str | None = None
 
 
+class ExistingRef(EntityRef[Any]):
+    """A reference whose calls do not create the entity: they raise `NotCallable(NO_ENTITY)`. The direct way would start it."""
+
+    __slots__ = ()
+
+    async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        kernel, name = self._kernel, method_name(method)
+        content = self.key, name + IF_EXISTS, args, kwargs
+        try:
+            with nullcontext() if kernel.tracer is None else kernel.tracer.call(name, self) as trace:
+                return await kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s, trace)
+        except NotCallable as error:
+            if IF_EXISTS not in str(error):
+                raise
+            raise SingletonError(
+                f"the owner of {decode_name(self.key)!r:.100} runs an earlier release, which cannot take part in each(); "
+                "the call was not handled"
+            ) from error
+
+
 class Entities(Generic[S]):
     """All entities of one class in the cluster: those that run, and those with a saved state or a reminder.
 
@@ -83,7 +103,7 @@ class Entities(Generic[S]):
         async for key in chats.keys(prefix="user-"):
             print(key, await chats.show(key))
 
-    * Only `each` starts entities. This node need not export the class.
+    * Only `each` starts entities, and nothing creates one. This node need not export the class.
     * A listing is no snapshot. It has each entity once that exists from its beginning to its end, in no particular order.
     * If a partition has not answered for `timeout_s` seconds, a listing goes on with the others, and raises `IncompleteListing` at its end.
       Without a quorum, it raises `NoQuorum`.
@@ -94,9 +114,11 @@ class Entities(Generic[S]):
         catalog: Catalog,
         router: Router,
         identity: Callable[[], str],
+        confirm: Callable[[str], Awaitable[str]],
         concurrency: int = CONCURRENCY,
         timeout_s: float = PATIENCE_S,
     ) -> None:
+        """`identity()` is that of the class as far as this node knows. A message finds its way from there; a listing has to `confirm` it."""
         if type(concurrency) is not int or concurrency < 1:
             raise ConfigError(f"concurrency must be an int from 1 on, not {concurrency!r:.100}")
         if not isinstance(timeout_s, int | float) or not 0 < timeout_s < float("inf"):
@@ -105,6 +127,7 @@ class Entities(Generic[S]):
         self._site = catalog.site
         self._router = router
         self._identity = identity
+        self._confirm = confirm
         self._concurrency = concurrency
         self._timeout_s = timeout_s
 
@@ -114,12 +137,12 @@ class Entities(Generic[S]):
     def __aiter__(self) -> AsyncIterator[Any]:
         return self.keys()
 
-    def _coverage(self) -> Coverage:
-        return Coverage(self._catalog, self._identity(), self._timeout_s)
+    async def _coverage(self) -> Coverage:
+        return Coverage(self._catalog, await self._confirm(self._identity()), self._timeout_s)
 
     async def keys(self, prefix: str = "") -> AsyncGenerator[Any, None]:
         """Iterate over the keys, which are fetched in pages. With a `prefix`, only over the `str` keys that begin with it."""
-        encoded, coverage, found = encode_prefix(prefix), self._coverage(), 0
+        encoded, coverage, found = encode_prefix(prefix), await self._coverage(), 0
         async with aclosing(coverage.pages(await coverage.partitions(), encoded)) as pages:
             async for _, page in pages:
                 for key in page.keys:
@@ -131,14 +154,14 @@ class Entities(Generic[S]):
 
     async def count(self, prefix: str = "") -> int:
         """The number of `keys`. The owners read all keys for it, but do not send them."""
-        encoded, coverage = encode_prefix(prefix), self._coverage()
+        encoded, coverage = encode_prefix(prefix), await self._coverage()
         count, _ = await coverage.count(await coverage.partitions(), encoded)
         coverage.require_complete(count)
         return count
 
     async def show(self, key: object) -> EntityInfo | None:
         """Describe one entity without starting it, or return None if there is none. Raises `IncompleteListing`."""
-        coverage, encoded = self._coverage(), encode_name(key)
+        encoded, coverage = encode_name(key), await self._coverage()
         entity_key(entities_partition(coverage.kind, encoded), encoded)  # raises `TooLarge`
         look = await coverage.look(encoded, SHOWN_BYTES)
         if look is None:
@@ -197,20 +220,23 @@ class Entities(Generic[S]):
                 print(one.key, one.error or one.value)
 
         At most `concurrency` calls are in progress, each for at most `timeout_s` seconds. Calls begin only while the caller iterates.
+        A key whose entity no longer exists when the call's turn comes is skipped.
         """
         method_name(method)  # raises `TypeError`
-        coverage, loop, found = self._coverage(), self._site.kernel.loop, 0
-        calls: dict[asyncio.Task[EntityResult[Any]], None] = {}
-        ended: asyncio.Queue[asyncio.Task[EntityResult[Any]]] = asyncio.Queue()
+        coverage, loop, found = await self._coverage(), self._site.kernel.loop, 0
+        calls: dict[asyncio.Task[EntityResult[Any] | None], None] = {}
+        ended: asyncio.Queue[asyncio.Task[EntityResult[Any] | None]] = asyncio.Queue()
 
-        async def call(key: bytes) -> EntityResult[Any]:
-            ref = self._router.entity(entities_partition(coverage.kind, key), key).within(self._timeout_s)
+        async def call(key: bytes) -> EntityResult[Any] | None:
+            proxy = self._router.proxy(entities_partition(coverage.kind, key))
+            ref = ExistingRef(proxy, self._timeout_s, key)
             try:
                 return EntityResult(decode_name(key), None, await ref.call(method, *args, **kwargs))
             except Exception as error:  # noqa: BLE001 -- whatever the method raises for its caller
-                return EntityResult(decode_name(key), error)
+                is_gone = isinstance(error, NotCallable) and str(error) == NO_ENTITY
+                return None if is_gone else EntityResult(decode_name(key), error)
 
-        async def next_result() -> EntityResult[Any]:
+        async def next_result() -> EntityResult[Any] | None:
             del calls[task := await ended.get()]
             return task.result()
 
@@ -218,13 +244,14 @@ class Entities(Generic[S]):
             async with aclosing(coverage.pages(await coverage.partitions(), b"")) as pages:
                 async for _, page in pages:
                     for key in page.keys:
-                        if len(calls) >= self._concurrency:
-                            yield await next_result()
+                        if len(calls) >= self._concurrency and (result := await next_result()):
+                            yield result
                         calls[task := loop.create_task(call(key))] = None
                         task.add_done_callback(ended.put_nowait)
                         found += 1
             while calls:
-                yield await next_result()
+                if result := await next_result():
+                    yield result
         finally:
             for task in calls:
                 task.cancel()

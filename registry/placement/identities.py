@@ -12,7 +12,7 @@ A class that is renamed without `formerly` looks like a new one. `RenameCheck` w
 
 import logging
 from collections.abc import Callable, Collection, Coroutine, Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.consensus import Delete, Put, Store, StoreError, absent
 from quorate.core import ConfigError, ProcessNode, sleep
@@ -40,6 +40,57 @@ def identity_of(store: Store, kind: str) -> str:
     """The identity of the class with this name, as far as this node's copy of the store knows."""
     item = store.peek(identity_key(kind)).value
     return kind if item is None else item.value.decode()
+
+
+async def confirmed_identity(store: Store, directory: Directory, present: str, names: list[str]) -> str:
+    """The identity that a class with these `names` has, or gets when they are recorded. Writes nothing. Raises `NoQuorum`."""
+    records = await _records(store)
+    if (identity := records.get(identity_key(present))) is not None:
+        return identity
+    if len(names) < 2 or present in records.values():
+        return present
+    return (await _choose(store, directory, records, present, names)).identity
+
+
+class Choice(NamedTuple):
+    """The identity for a class, and the `others` of its names that have entities. Its `free` names have no record."""
+
+    identity: str
+    others: list[str]
+    free: list[str]
+
+
+async def _records(store: Store) -> dict[bytes, str]:
+    return {item.key: item.value.decode() for item in await store.range(IDENTITIES)}
+
+
+async def _choose(
+    store: Store, directory: Directory, records: dict[bytes, str], present: str, names: list[str]
+) -> Choice:
+    recorded = {name: records[key] for name in names if (key := identity_key(name)) in records}
+    free = [name for name in names if name not in recorded]
+    have_run = await _partitions(store, HISTORIES)
+    used = [name for name in free if name in records.values() or name in have_run]
+    candidates = sorted({*recorded.values(), *used}) or _in_service(directory, present, names)
+    own = recorded.get(present, present)
+    identity = own if own in candidates or not candidates else candidates[0]
+    return Choice(identity, [name for name in candidates if name != identity], free)
+
+
+def _in_service(directory: Directory, present: str, names: list[str]) -> list[str]:
+    """A former name under which a running node could start a partition at any moment, if there is one."""
+    behind = [one.exports for one in directory.members.values() if present not in one.exports]
+    return [name for name in names if any(name in exports for exports in behind)][:1]
+
+
+async def _partitions(store: Store, records: bytes) -> dict[str, list[bytes]]:
+    """By class: the encoded names of the partitions of entities that have one of these records."""
+    found: dict[str, list[bytes]] = {}
+    for item in await store.range(records + PARTITION):
+        name = item.key.removeprefix(records)
+        if not holds_singletons(name):
+            found.setdefault(partition_named(name).kind, []).append(name)
+    return found
 
 
 def displaced(kind: str, identity: str) -> SingletonConflict:
@@ -177,18 +228,9 @@ class Identities:
 
     async def _try_to_record(self, present: str, names: list[str]) -> bool:
         """Returns False if another node has written a record meanwhile."""
-        records = {item.key: item for item in await self._store.range(IDENTITIES)}
-        recorded = {
-            name: records[key].value.decode() for name in names if (key := identity_key(name)) in records
-        }
-        identities = {item.value.decode() for item in records.values()}
-        free = [name for name in names if name not in recorded]
-        have_run = await self._partitions(HISTORIES)
-        used = [name for name in free if name in identities or name in have_run]
-        candidates = sorted({*recorded.values(), *used}) or self._in_service(present, names)
-        own = recorded.get(present, present)
-        identity = own if own in candidates or not candidates else candidates[0]
-        if others := [name for name in candidates if name != identity]:
+        records = await _records(self._store)
+        identity, others, free = await _choose(self._store, self._directory, records, present, names)
+        if others:
             log.warning(
                 "the class %s has stored entities under two names. Those under %r are used. Those under %s stay in the store, and can "
                 "be reached only by a class that is exported under that name alone",
@@ -196,27 +238,14 @@ class Identities:
                 identity,
                 ", ".join(map(repr, others)),
             )
-        new = [name for name in free if name not in (identity, *candidates)]
+        new = [name for name in free if name not in (identity, *others)]
         guard = [absent(identity_key(name)) for name in free]
         puts = [Put(identity_key(name), identity.encode()) for name in new]
         if new and not (await self._store.txn(guard, puts)).succeeded:
             return False
         # Callers may have added partitions under these names. Without them, their messages go to the right ones.
-        added = await self._partitions(WANTS)
+        added = await _partitions(self._store, WANTS)
+        recorded = [name for name in names if name not in free]
         for partition in [one for name in (*recorded, *new) for one in added.get(name, ())]:
             await self._store.txn([absent(HISTORIES + partition)], [Delete(WANTS + partition)])
         return True
-
-    def _in_service(self, present: str, names: list[str]) -> list[str]:
-        """A former name under which a running node could start a partition at any moment, if there is one."""
-        behind = [one.exports for one in self._directory.members.values() if present not in one.exports]
-        return [name for name in names if any(name in exports for exports in behind)][:1]
-
-    async def _partitions(self, records: bytes) -> dict[str, list[bytes]]:
-        """By class: the encoded names of the partitions of entities that have one of these records."""
-        found: dict[str, list[bytes]] = {}
-        for item in await self._store.range(records + PARTITION):
-            name = item.key.removeprefix(records)
-            if not holds_singletons(name):
-                found.setdefault(partition_named(name).kind, []).append(name)
-        return found

@@ -122,6 +122,11 @@ class StatesByKey:
             self._shard.settle(key)
             self._shard.steer()
 
+    def has(self, key: bytes) -> bool:
+        """Whether a key that does not run would begin with a state."""
+        left = self._left.get(key)
+        return (state_in(self.record(key).last) if left is None else left.state) is not None
+
     def first(self, activation: Activation) -> tuple[object, bool]:
         left = self._left.get(key := activation.key)
         if self._merges is not None:

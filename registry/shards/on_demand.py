@@ -1,19 +1,20 @@
 """Entities: a key runs from its first message until it is idle. The shards of a class on a node share its `running_limit` equally.
 
 A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
-and later messages wait meanwhile.
+and later messages wait meanwhile. They also wait while the shard looks an entity up, for a call that must not create it.
 """
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 from itertools import islice
 from math import inf
 
-from quorate.core import CalleeExited, EncodeError, QuorateError, Timer, TooLarge, safe_repr
+from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import STORED
-from quorate.registry.routing.messages import DELETE
+from quorate.registry.routing.messages import DELETE, NO_ENTITY, RECONCILE
 from quorate.registry.states.records import Stored
 
 from .activation import Activation, HandOverTooSlow
@@ -37,6 +38,8 @@ class OnDemand(Keys):
         self._used: dict[bytes, float] = {}  # when each got its last message; the latest is at the end
         self._timer: Timer | None = None
         self._deleting: set[bytes] = set()
+        self._looking_up: set[bytes] = set()
+        self._found: set[bytes] = set()  # that exist, until their next start or deletion
         shard.site.partitions[shard.kind] += 1
 
     def close(self) -> None:
@@ -53,10 +56,15 @@ class OnDemand(Keys):
 
     def settle(self, key: bytes) -> None:
         """A reminder or a parked state must not start an entity that has retired since."""
-        waiting = self.shard.waiting.get(key, ())
-        first = next((message for message in waiting if getattr(message.caller, "current", True)), None)
+        if key in self._looking_up:
+            return
+        first = next(self._waiting(key), None)
         if first is None:
             self.shard.refuse(key, lambda: DoesNotStart("it has retired"), lambda _: True)
+        elif not first.origin.creates and key not in self._found:
+            if key not in self._deleting:
+                self._looking_up.add(key)
+                self.shard.site.task(self._look_up(first))
         elif first.request.method != DELETE:
             self._start(key)
         elif fence := self._fence_for(key):
@@ -64,12 +72,52 @@ class OnDemand(Keys):
             self.shard.take(key, lambda message: message is first)
             self.shard.site.task(self._delete(first, fence))
 
+    def _waiting(self, key: bytes) -> Iterator[Message]:
+        return (one for one in self.shard.waiting.get(key, ()) if getattr(one.caller, "current", True))
+
+    async def _look_up(self, message: Message) -> None:
+        """Refuse a message unless its entity exists. It waits meanwhile, so it goes along if the shard moves."""
+        shard, key = self.shard, message.key
+        try:
+            refusal: Exception | None = None if await self._exists(key) else NotCallable(NO_ENTITY)
+        except QuorateError as error:
+            text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {safe_repr(error)}"
+            refusal = DoesNotStart(f"{text}; the call was not handled")
+        finally:
+            self._looking_up.remove(key)
+        if shard.over or not shard.lease.valid():
+            return
+        if refusal is not None:
+            shard.refuse(key, lambda: refusal, lambda one: one is message)
+        elif message in shard.waiting.get(key, ()):
+            self._found.add(key)
+        shard.settle(key)
+        shard.steer()
+
+    async def _exists(self, key: bytes) -> bool:
+        """Whether an entity that does not run has a state of any sort, or a reminder."""
+        shard, states = self.shard, self.shard.states
+        assert isinstance(states, StatesByKey)
+        if states.has(key) or any(one.request.method == RECONCILE for one in self._waiting(key)):
+            return True
+        if shard.site.stores.has_reminders(shard.lease.name) and await shard.reminders().statuses(key):
+            return True
+        return self._may_have_stored() and bool((await shard.stored().load(key).result())[1])
+
+    def _may_have_stored(self) -> bool:
+        """Whether the class is `Durable`, or was."""
+        shard = self.shard
+        stored = Stored.decode(shard.site.store.peek(STORED + shard.lease.name).value)
+        return issubclass(shard.kind, Durable) or stored.store == shard.site.stores.states.name
+
     def is_busy(self) -> bool:
         return bool(self._deleting)
 
     def _fence_for(self, key: bytes) -> int:
         """The fence for a start or a deletion. 0: the key is settled again later."""
-        return 0 if key in self._deleting else self._fences.take(key)
+        if fence := 0 if key in self._deleting else self._fences.take(key):
+            self._found.discard(key)
+        return fence
 
     def _start(self, key: bytes) -> Activation | None:
         shard, kind = self.shard, self.shard.kind
@@ -112,9 +160,7 @@ class OnDemand(Keys):
         Reminders go last: if the node dies in between, one that makes the entity retire does so again.
         """
         shard, found = self.shard, list[bool]()
-        was_durable = Stored.decode(shard.site.store.peek(STORED + shard.lease.name).value).store
-        durable = issubclass(shard.kind, Durable) or was_durable == shard.site.stores.states.name
-        erased = shard.stored().erase(key, partial(found.append, True)) if durable else None
+        erased = shard.stored().erase(key, partial(found.append, True)) if self._may_have_stored() else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()

@@ -32,7 +32,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.objects.reminders import Due, Reminders
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import decode_name
-from quorate.registry.routing.messages import REMINDER
+from quorate.registry.routing.messages import IF_EXISTS, REMINDER
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
 from quorate.registry.states.owned import Owned
 
@@ -352,6 +352,11 @@ class Shard:
         """Pass on a message. Its caller gets the reply, or is among those of `take_unbegun`."""
         self.used = True
         self._numbers += 1
+        if request.method.endswith(IF_EXISTS):
+            method, origin = request.method.removesuffix(IF_EXISTS), origin._replace(creates=False)
+            request = Request(
+                method, request.args, request.kwargs, request.caller, request.chain, request.trace
+            )
         message, one = Message(key, request, self._numbers, origin), self.active.get(key)
         if one is None and not self._has_room(message):
             return

@@ -27,7 +27,7 @@ from quorate.registry.names.registration import Name, term_of
 from quorate.registry.objects.blocking import require_runnable
 from quorate.registry.objects.functions import Function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
-from quorate.registry.placement.identities import displaced, identity_of
+from quorate.registry.placement.identities import confirmed_identity, displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
 from quorate.registry.records.keys import (
     WANTS,
@@ -199,11 +199,22 @@ class Singletons:
     ) -> Entities[S]:
         """Return all entities of a class. See `Node.entities`."""
         self._check_entity(kind)
-        return Entities(self.catalog, self._router, partial(self._identity_of, kind), concurrency, timeout_s)
+        known = partial(self._identity_of, kind)
+        return Entities(self.catalog, self._router, known, self.confirmed_identity, concurrency, timeout_s)
 
     def entities_named(self, identity: str) -> Entities[Any]:
         """`entities` for the command line, with the name under which the entities of a class are stored."""
-        return Entities(self.catalog, self._router, lambda: identity)
+        return Entities(self.catalog, self._router, lambda: identity, self.confirmed_identity)
+
+    async def confirmed_identity(self, name: str) -> str:
+        """The name under which the entities of the class `name` are stored, even if this node has just started. Raises `NoQuorum`."""
+        exports = self._node.exports
+        kind = exports.startable(name)
+        names = sorted(one for one, other in exports.servers().items() if other is kind)
+        identity = await confirmed_identity(self._store, self._directory, name, names)
+        if kind is not None and exports.startable(identity) not in (None, kind):
+            raise displaced(name, identity)
+        return identity
 
     def _check_entity(self, kind: type[S]) -> None:
         if check_singleton(kind, self._node.exports)._quorate_jobs:

@@ -10,6 +10,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import encode_name
 from tests.registry.states.support import Database
 
 from . import stage as stages
@@ -30,6 +31,9 @@ class Chat(quorate.Durable, name="chat"):
     def say(self, text):
         self.state["lines"][len(self.state["lines"])] = text
         self.state["last"] = text
+
+    def forget(self):
+        del self.state["lines"], self.state["last"]
 
     async def save(self, text):
         await self.checkpoint(text)
@@ -204,6 +208,96 @@ def test_each_gives_all_results_and_errors_with_bounded_concurrency():
             node.entities(Chat, concurrency=0)
 
     on_client(story, Chat)
+
+
+@pytest.mark.parametrize("states", [None, Listing])
+def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_meanwhile(states):
+    async def story(sim, node):
+        chats = node.entities(Chat, concurrency=1)
+        keys = [key for key in range(9000) if node.singletons.partition_of(Chat, key).number == 5][:6]
+        first, saved, reminded, stored, idle, busy = sorted(keys, key=encode_name)
+        for key in (first, stored, idle, busy):
+            await node.entity(Chat, key).call(Chat.say, "hello")
+        await node.entity(Chat, saved).call(Chat.save, "x")
+        await node.entity(Chat, reminded).call(Chat.remind)
+        await asyncio.sleep(45)
+        results = chats.each(Chat.length)
+        found = [await anext(results)]
+        assert await chats.delete(idle)
+        node.entity(Chat, busy).cast(Chat.length, 5.0)
+        deleting = asyncio.ensure_future(chats.delete(busy))  # the call of `each` waits behind it
+        found += [one async for one in results]
+        assert await deleting
+        assert {one.key: one.value for one in found} == {first: 1, saved: 0, reminded: 0, stored: 1}
+        assert await listed(chats) == sorted([first, saved, reminded, stored], key=repr)
+
+    on_client(story, Chat, states=states and states())
+
+
+@pytest.mark.parametrize("states", [None, "voters", Listing, Database])
+def test_an_emptied_state_leaves_no_version_behind_and_gets_it_back_with_the_next_change(states):
+    async def story(sim, node):
+        chats = node.entities(Chat)
+        for key in ("emptied", "refilled"):
+            await node.entity(Chat, key).call(Chat.say, "hello")
+            await node.entity(Chat, key).call(Chat.forget)
+        await node.entity(Chat, "refilled").call(Chat.say, "again")
+        await asyncio.sleep(45)
+        assert (await listed(chats), await chats.show("emptied")) == (["refilled"], None)
+        assert (await chats.show("refilled")).version == 3
+
+    on_client(story, Chat, states=states() if callable(states) else states)
+
+
+class Talk(Chat, name="talk"):
+    pass
+
+
+@pytest.mark.parametrize("look", ["keys", "show", "command"])
+def test_a_renamed_class_is_listed_before_its_names_are_recorded(look):
+    async def main():
+        async with Simulation(seed=1, nodes=1, exports=[Chat], store=stages.STORE) as sim:
+            await sim.start("n1", sim.node("n1").entity(Chat, "x").call(Chat.say, "hello"))
+            renamed = quorate.Exports()
+            renamed.export(Talk, formerly=["chat"])
+            await sim.stop("n1")
+            sim.configure("n1", exports=[renamed])
+            sim.restart("n1")
+            node = await sim.up("n1")
+
+            async def finds():
+                await node.ready()
+                if look == "command":
+                    return (await node.admin.run("entity_keys", ["talk", "", b"", 10]))["keys"] == ["x"]
+                talks = node.entities(Talk)
+                return await listed(talks) == ["x"] if look == "keys" else await talks.show("x")
+
+            assert await sim.start("n1", finds())
+
+    simulate(main)
+
+
+def test_a_node_without_the_database_does_not_answer_for_those_that_have_it():
+    database = Listing()
+
+    async def main():
+        async with cluster(Chat, states=database) as sim:
+            await sim.start("n1", sim.node("n1").entity(Chat, "x").call(Chat.say, "hello"))
+        async with Simulation(seed=1, nodes=2, start=False) as sim:  # a new cluster on the same database
+            sim.configure("n2", exports=[Chat], states=database)
+            for short in sim.names:
+                sim.restart(short)
+            for short in sim.names:
+                await sim.start(short, (await sim.up(short)).ready())
+            await sim.run_for(2)
+            chats = sim.node("n1").entities(Chat, timeout_s=1)
+            assert await sim.start("n1", listed(chats)) == ["x"]
+            database.down = True
+            for incomplete in (chats.count, lambda: chats.show("x")):
+                with pytest.raises(quorate.IncompleteListing):
+                    await sim.start("n1", incomplete())
+
+    simulate(main)
 
 
 def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answer():
