@@ -187,7 +187,7 @@ if TYPE_CHECKING:
     )
 
     from .background import BackgroundNode, start
-    from .client import SyncClient, SyncRef, SyncStream, connect
+    from .client import SyncClient, SyncEntities, SyncRef, SyncStream, connect
     from .loop import run
     from .members import Member
     from .monitoring.checks import health, notify_systemd
@@ -340,6 +340,7 @@ __all__ = [
     "Supervisor",
     "SupervisorError",
     "SyncClient",
+    "SyncEntities",
     "SyncRef",
     "SyncStream",
     "Sys",
