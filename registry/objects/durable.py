@@ -250,15 +250,14 @@ class _Process:
 def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     """Have a method reply only when the state is saved."""
     told = getattr(method, "_quorate_raises", ())
-    concurrent = hasattr(method, "_quorate_reentrant")
-    beside = concurrent and hasattr(method, "_quorate_streams")
+    beside = hasattr(method, "_quorate_reentrant") and hasattr(method, "_quorate_streams")
 
     @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
         save = server._quorate_saved_beside if beside else None
         if server._quorate_kept is not None:
             server._quorate_kept.begins()
-        return await _saved(server.state, _run(method, server, args, kwargs), told, Message(concurrent), save)
+        return await _saved(server.state, _run(method, server, args, kwargs), told, Message(beside), save)
 
     return saving
 
@@ -275,7 +274,7 @@ def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
         state, kept, message = (
             server.state,
             server._quorate_kept or server._quorate_keep_replies(),
-            Message(concurrent),
+            Message(),
         )
         kept.begins()
         run = partial(run_beside, server, kept, message) if concurrent else partial(_run, method, server)

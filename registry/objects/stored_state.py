@@ -30,7 +30,7 @@ LIFE = b"\0life"  # see `_begin_life`
 class Message:
     """Stands for one message while it is handled."""
 
-    concurrent: bool = False  # it leaves the state whole at each `await`
+    endless: bool = False  # a `@reentrant` stream: other changes cannot wait for its end
     over: bool = False
     before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
 
@@ -423,7 +423,7 @@ class StoredState:
 
     def _save_unasked(self) -> None:
         self._timer = None
-        midway = not all(message.concurrent for message in self._changing)
+        midway = not all(message.endless for message in self._changing)
         if midway and self._alive():  # the changes of a message belong together
             self._save_later()
         else:

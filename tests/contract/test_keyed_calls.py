@@ -60,6 +60,7 @@ class Account(quorate.Durable):
     async def pay_and_wait(self):
         self.pay()
         await asyncio.sleep(60)
+        yield
 
     async def close(self):
         self.pay()
@@ -216,8 +217,12 @@ async def test_a_call_with_a_key_cannot_retire_through_another_call(stage):
 
 
 @on_stage(Account)
-async def test_a_reentrant_call_that_waits_does_not_hold_back_saves(stage):
-    waiting = asyncio.ensure_future(stage.ask("pay_and_wait"))
+async def test_a_reentrant_stream_that_waits_does_not_hold_back_saves(stage):
+    async def read(one):
+        with pytest.raises(quorate.NodeDown):
+            await anext((await stage.ref(one)).within(30).stream(one.cls.pay_and_wait))
+
+    waiting = asyncio.ensure_future(stage.each(lambda one: stage.sim.start(CLIENT, read(one))))
     await stage.sim.run_for(3)
     stage.sim.kill(FIRST)
     await waiting
