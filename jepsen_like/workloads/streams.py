@@ -2,7 +2,7 @@
 
 A stream of n items has to yield 0, 1, 2 and so on: without gap or repeat, and ending only after the last one, or with an error.
 Each item that a client has read has to be in the final state, unless its method has opted out. No generator may act beside
-the next owner, or hold its object up after the faults.
+the next owner, or hold its object up after the faults. One entity is deleted now and then, and no stream may go on across that.
 """
 
 import asyncio
@@ -27,12 +27,14 @@ from .context import Outcome, RunContext
 from .singletons import READ_S, READY_S, LedgerWithoutHandOver
 
 SINGLETONS = ("source/0", "source/1")
-KEYS = (*SINGLETONS, "source/2", "source/3", "source/4")
+DOOMED = "source/5"
+KEYS = (*SINGLETONS, "source/2", "source/3", "source/4", DOOMED)
 METHODS = ("plain", "resumed", "replayed", "concurrent", "unsaved")
 WAIT_S = 6.0  # for an item: longer than a failover
 STEP_S = 0.03  # between two items, so that faults strike in the middle of streams
 LONG = 1500  # items of a few unsaved streams: more than a window
 MOVES, CLOSED = 0.05, 0.15  # their shares of the operations
+DELETIONS = 0.3  # their share of the operations on `DOOMED`
 
 
 class Source(LedgerWithoutHandOver, Durable):
@@ -67,16 +69,19 @@ class Source(LedgerWithoutHandOver, Durable):
     async def unsaved(self, id_: int, n: int) -> AsyncIterator[int]:
         for number in range(n):
             if not number % 100:
-                await self._make(id_, number)
+                await self._make(id_, number, saved=False)
             yield number
 
     def counts(self) -> list[list[int]]:
         return [[id_, count] for id_, count in self.state["yielded"].items()]
 
-    async def _make(self, id_: int, number: int) -> int:
+    async def _make(self, id_: int, number: int, *, saved: bool = True) -> int:
         await self.context.sleep(STEP_S)
         self._tell(f"item {number} of {id_}")
-        self.state["yielded"][id_] = max(number + 1, self.state["yielded"].get(id_, 0))
+        made = self.state["yielded"].get(id_, 0)
+        if number and not made and self.name == DOOMED and saved:
+            self.context.note("world", "revived", DOOMED, [id_, number])
+        self.state["yielded"][id_] = max(number + 1, made)
         return number
 
 
@@ -97,6 +102,8 @@ class StreamsWorkload(Workload):
             key, method = stream.choice(KEYS), stream.choice(METHODS)
             if stream.chance(MOVES):
                 return "move", key, stream.choice([*nodes, None])
+            if key == DOOMED and stream.chance(DELETIONS):
+                return "delete", key, None
             n = LONG if method == "unsaved" and stream.chance(0.2) else stream.below(9)
             most = 1 + stream.below(n) if n and stream.chance(CLOSED) else None
             return "stream", key, {"id": next(ids), "method": method, "n": n, "most": most}
@@ -107,7 +114,7 @@ class StreamsWorkload(Workload):
         self._kind.context = context
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
-        action = self._move if op.f == "move" else self._stream
+        action = {"move": self._move, "delete": self._delete, "stream": self._stream}[op.f]
         return await context.operation(
             process, op.f, op.key, op.value, partial(action, context, context.node(node), op)
         )
@@ -125,7 +132,9 @@ class StreamsWorkload(Workload):
                         runs[-1][1] = number
                     else:
                         runs.append([number, number])
-                    if method != "unsaved":  # now, because the client may die before the end
+                    if (
+                        method != "unsaved" and op.key != DOOMED
+                    ):  # now, because the client may die before the end
                         context.note("world", "item", op.key, [id_, number])
                     if items.position == most:
                         break
@@ -142,6 +151,12 @@ class StreamsWorkload(Workload):
         except SingletonError as error:  # it does not exist yet
             return "fail", {"error": type(error).__name__}
         return "ok", op.value
+
+    async def _delete(self, context: RunContext, node: Node, op: PlannedOp) -> Outcome:
+        try:
+            return "ok", await node.entities(self._kind).delete(op.key)
+        except (CallError, SingletonError) as error:
+            return "info", {"error": type(error).__name__}
 
     async def _find(self, node: Node, key: str, timeout_s: float) -> Ref[Source]:
         if key in SINGLETONS:
@@ -186,7 +201,7 @@ class StreamsWorkload(Workload):
 
 
 def check_streams(history: History) -> Verdict:
-    """Check that no stream had a gap, a repeat or a silent end, and that none with items said that nothing happened."""
+    """Check that no stream had a gap, a repeat or a silent end, outlived a deletion, or had items and said that nothing happened."""
     problems: list[str] = []
     streams = [
         op for op in history if op.f == "stream" and op.type != "invoke" and "runs" in (op.value or ())
@@ -205,6 +220,10 @@ def check_streams(history: History) -> Verdict:
             problems.append(f"{name} has ended without an error after {expected} of {wanted} items")
         if op.type == "fail" and runs:
             problems.append(f"{name} had items, but its {op.value['error']} says that nothing happened")
+    problems += [
+        f"{op.key}: stream {op.value[0]} went on after a deletion, at item {op.value[1]} (entry {op.index})"
+        for op in history.notes("revived")
+    ]
     broken = sum(op.type == "info" for op in streams)
     summary = f"{len(streams):,} streams without gap, repeat or silent end; {broken:,} broke with an error"
     return judge("streams", problems, len(streams), summary)
