@@ -293,8 +293,8 @@ def streaming(name: str, method: Callable[..., Items]) -> Callable[..., Coroutin
 
 def open_streams(cell: Any) -> list[Producer]:
     """The streams of a server whose methods run."""
-    outlets = [caller for caller in _callers(cell) if type(caller) is Outlet]
-    return [outlet.on_over for outlet in outlets if type(outlet.on_over) is Producer]
+    hooks: list[object] = [caller.on_over for caller in _callers(cell) if type(caller) is Outlet]
+    return [hook for hook in hooks if isinstance(hook, Producer)]
 
 
 def resumable_streams(cell: Any) -> list[Producer] | None:

@@ -72,7 +72,9 @@ def _after_a_kill(method: Any) -> tuple[list[object], int]:
             async for number in ref.stream(method):
                 got.append(number)
                 if len(got) == 3:
-                    sim.kill(sim.short(str(node.singletons.status_of("counter").owner)))
+                    status = node.singletons.status_of("counter")
+                    assert status is not None
+                    sim.kill(sim.short(str(status.owner)))
         except CallError:
             got.append(None)
         return got, await ref.call(Counter.last)
