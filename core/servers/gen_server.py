@@ -36,7 +36,7 @@ from quorate.core.values.exports import Code
 from quorate.core.values.pid import Down, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
-from .generators import Items, Producer, streaming
+from .generators import Producer, streaming
 from .invocation import STREAM
 from .late_calls import mark_methods, with_variants
 from .replies import From
@@ -205,10 +205,6 @@ class GenServer:
     def _quorate_identity(self) -> tuple[object, int] | None:
         """The name and fence of a singleton, for log records and spans."""
         return None
-
-    def _quorate_items(self, items: Items, method: object, producer: Producer) -> Items:
-        """The items of a generator method, as they may be sent."""
-        return items
 
     def _quorate_stream(self, method: object, producer: Producer) -> None:
         """Set up the producer of a generator method, before it runs."""

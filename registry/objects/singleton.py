@@ -374,7 +374,8 @@ class Singleton(GenServer, Generic[State]):
         """End this singleton or entity, and delete its state and its reminders. `hand_over` is not called.
 
         When this returns, the store has recorded it, no further message begins, and `checkpoint` raises `ClaimLost`. Calls in
-        progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Later calls to a singleton raise `NoProcess`; a
+        progress have 30 s to reply. Then `run`, jobs and tasks are cancelled. Other streams than the one that retires end
+        immediately, with `CalleeExited`. Later calls to a singleton raise `NoProcess`; a
         later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
         and `OutcomeUnknown`. Cancelling the caller does not undo it. In a call with a key, it raises `RuntimeError`.
         """
