@@ -2,10 +2,13 @@
 
 import asyncio
 import dataclasses
+from datetime import UTC, datetime
 
 import pytest
 
 import quorate
+from quorate.core import Codec
+from quorate.core.values.canonical import fingerprint
 
 from .stage import CLIENT, FIRST, SECOND, on_stage
 
@@ -227,6 +230,13 @@ async def test_a_reentrant_stream_that_waits_does_not_hold_back_saves(stage):
     stage.sim.kill(FIRST)
     await waiting
     assert await stage.ask("paid") == stage.all_are(1)
+
+
+def test_the_stored_digests_of_arguments_do_not_change():
+    """Otherwise a call that is repeated after an upgrade would raise `KeyReused`."""
+    mixed = ("pay", 2.5, {"b": [1, 2.0], "a": {"x", "y"}}, datetime(2030, 1, 1, tzinfo=UTC))
+    assert fingerprint(Codec(), ("pay", 5), {}, 16).hex() == "ce298eafe8c2fd9cbd0a6e1711ec10f5"
+    assert fingerprint(Codec(), mixed, {"note": None}, 16).hex() == "8624db2134c599ce0e9fce8fb73136e9"
 
 
 @on_stage(Plain)
