@@ -5,7 +5,7 @@ when it is due. A reminder is deleted, or set to its next time, when its method 
 
 A delivery is recorded before its method is called. If its end is not recorded, it was *interrupted*: perhaps the method has ended its
 object or its node. It is then repeated after growing delays, and given up after `ATTEMPTS` interruptions in a row. A method that
-raises is repeated without limit.
+raises, or that an orderly move or stop cancels, is repeated without limit.
 
 A reminder is still owed if it is replaced while its method runs, or by a start after it has come due, or if its own method cancels it.
 It is kept under a second name (`OWED`) until it was handled. Any other cancellation, and `retire`, also drop what is owed.
@@ -337,7 +337,10 @@ class Reminders:
         backlog: Backlog,
         deliver: Callable[[Due], None],
         log: Callable[[bytes], SafeLogger],
+        moves: Callable[[], bool],
     ) -> None:
+        """`moves()` says whether the ownership is being given up in order."""
+        self._moves = moves
         self.log = log  # for records about an entity
         self._owned = owned
         self._clock = clock
@@ -438,7 +441,9 @@ class Reminders:
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
         self._under_way.pop(reminder, None)
         if failed and self.is_current(reminder) and not reminder.waits:
-            if reminder.begun:
+            if reminder.begun and self._moves():
+                self._replace(reminder, lambda _: replace(reminder, begun=False))
+            elif reminder.begun:
                 self._replace(reminder, partial(self._interrupted, reminder))
             else:  # the message has not reached the object
                 later = reminder.postponed(self._clock.wall(), "its object does not start, or has stopped")

@@ -387,6 +387,9 @@ class Shard:
         if not self.over:
             self.deliver(due.reminder.key, Request(REMINDER, (due,), {}, due))
 
+    def _moves(self) -> bool:
+        return not (self.is_open or self.over) and self.lease.valid()
+
     def answered(self, message: Message) -> None:
         self._chained.pop(message, None)
         self.steer()
@@ -604,7 +607,7 @@ class Shard:
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
             self._reminders = Reminders(
-                self.stored(), self.site.clock, self.site.starts, self._remind, self.log
+                self.stored(), self.site.clock, self.site.starts, self._remind, self.log, self._moves
             )
             if self.site.stores.has_reminders(self.lease.name):
                 self._reminders.load()

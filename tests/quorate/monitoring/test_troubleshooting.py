@@ -214,6 +214,16 @@ async def a_drain_does_not_finish(cluster: Cluster, patch: pytest.MonkeyPatch) -
     await cluster.type_next_block()
 
 
+async def a_job_is_late_or_has_failed(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    @quorate.every(1, name="invoices")
+    async def send() -> None:
+        raise OSError("the mail server does not answer")
+
+    voters = list(cluster.voters.values())
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[send]):
+        await cluster.type_next_block()
+
+
 async def the_clocks_differ(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     class Ahead(RealClock):
         def wall(self) -> float:

@@ -44,6 +44,14 @@ class Timer(Singleton[None], name="timer"):
         self.ring()
         await asyncio.sleep(1)
 
+    async def work_long(self) -> None:
+        self.ring()
+        await asyncio.sleep(1000 if len(self.begun) == 1 else 0)
+        self.state = await self.statuses()
+
+    def seen(self) -> Any:
+        return self.state
+
     async def end_object(self) -> None:
         self.ring()
         self.node.exit(self.pid, "kill")
@@ -103,6 +111,19 @@ def test_a_reminder_that_ends_its_object_is_given_up_until_it_is_set_again(
             await ref.call(Timer.set, "ring", after_s=0, name="poison")
             await sim.run_for(1)
             assert len(Timer.begun) == ATTEMPTS + 1 and await ref.call(Timer.statuses) == []
+
+    simulate(main)
+
+
+@both
+def test_an_orderly_stop_that_cancels_a_reminder_costs_no_attempt(entity: bool) -> None:
+    async def main() -> None:
+        async with cluster(Timer) as sim:
+            await (await find(sim, Timer, entity=entity)).call(Timer.set, "work_long", after_s=0)
+            await sim.run_for(1)
+            await sim.stop(owner(sim))
+            await sim.run_for(3)
+            assert await (await find(sim, Timer, entity=entity)).call(Timer.seen) == [("running", 0, None)]
 
     simulate(main)
 
