@@ -4,7 +4,8 @@ A ledger enters an id each time that its method runs, and replies with the place
 others entities.
 
 What must hold, besides all of the singletons workload: each key has one effect. Every reply to a key, also one long afterwards from
-another owner, is the place of that effect. No call ends with an unknown outcome before its own deadline.
+another owner, is the place of that effect. No call ends with an unknown outcome before its own deadline, unless
+its own node stops.
 """
 
 from collections.abc import Mapping
@@ -71,7 +72,8 @@ class KeyedWorkload(SingletonsWorkload):
             if error.outcome == "no":
                 return "fail", value
             in_time = isinstance(error, CallTimeout) and clock.monotonic() > deadline - 0.01
-            return "info", value if in_time or node.singletons.draining else {**value, "early": str(error)}
+            stops = f"{node.name} is stopping" in str(error)
+            return "info", value if in_time or stops else {**value, "early": str(error)}
         return "ok", {**op.value, "count": count}
 
     async def settle(self, context: RunContext) -> None:
