@@ -19,7 +19,7 @@ import functools
 import inspect
 import sys
 import warnings
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -289,15 +289,21 @@ def _like(function: Function, wrapper: Function) -> Function:
     return marked
 
 
-def _wrap(owner: Any, name: str, translate: Translate, accepted: Iterable[str]) -> None:
-    """Pass the arguments of each call through `translate`, which returns the positional ones and edits the others."""
+def _wrap(
+    owner: Any, name: str, translate: Translate, accepted: Iterable[str], only_with: Set[str] = frozenset()
+) -> None:
+    """Pass the arguments of each call through `translate`, which returns the positional ones and edits the others.
+
+    If `only_with` names keywords, a call that has none of them is not translated.
+    """
     function = getattr(owner, name)
     of_class = inspect.ismethod(function)
     function = function.__func__ if of_class else function
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        args = translate(args, kwargs)
+        if not only_with or not only_with.isdisjoint(kwargs):
+            args = translate(args, kwargs)
         return function(*args, **kwargs)
 
     signature = inspect.signature(function)
@@ -333,9 +339,8 @@ def _keywords(owner: Any, name: str, **renamed: Any) -> None:
     parameters = inspect.signature(getattr(owner, name)).parameters
     placed = {one.name for one in parameters.values() if one.kind is one.POSITIONAL_OR_KEYWORD}
     # A signature cannot give two names to one position.
-    _wrap(
-        owner, name, translate, ["**deprecated"] if placed & {rule[0] for rule in rules.values()} else rules
-    )
+    accepted = ["**deprecated"] if placed & {rule[0] for rule in rules.values()} else rules
+    _wrap(owner, name, translate, accepted, only_with=frozenset(rules))
 
 
 def _fields(kind: type, **renamed: Any) -> None:
