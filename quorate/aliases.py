@@ -19,7 +19,7 @@ import functools
 import inspect
 import sys
 import warnings
-from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -290,7 +290,7 @@ def _like(function: Function, wrapper: Function) -> Function:
 
 
 def _wrap(
-    owner: Any, name: str, translate: Translate, accepted: Iterable[str], only_with: Set[str] = frozenset()
+    owner: Any, name: str, translate: Translate, accepted: Iterable[str], only_with: Collection[str] = ()
 ) -> None:
     """Pass the arguments of each call through `translate`, which returns the positional ones and edits the others.
 
@@ -302,7 +302,7 @@ def _wrap(
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        if not only_with or not only_with.isdisjoint(kwargs):
+        if not only_with or not kwargs.keys().isdisjoint(only_with):
             args = translate(args, kwargs)
         return function(*args, **kwargs)
 
@@ -340,7 +340,7 @@ def _keywords(owner: Any, name: str, **renamed: Any) -> None:
     placed = {one.name for one in parameters.values() if one.kind is one.POSITIONAL_OR_KEYWORD}
     # A signature cannot give two names to one position.
     accepted = ["**deprecated"] if placed & {rule[0] for rule in rules.values()} else rules
-    _wrap(owner, name, translate, accepted, only_with=frozenset(rules))
+    _wrap(owner, name, translate, accepted, only_with=rules)
 
 
 def _fields(kind: type, **renamed: Any) -> None:
