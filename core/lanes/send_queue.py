@@ -70,7 +70,7 @@ class SendQueue:
     def __init__(self, limit_bytes: int) -> None:
         self.flow_bytes = 0  # in all flows ...
         self.begun_bytes = 0  # ... of which these have left as fragments of incomplete signals
-        self._frame_bytes = FRAME_BYTES
+        self.frame_bytes = FRAME_BYTES
         self._weight = FRAME_BYTES // BATCH_SIGNALS  # each signal takes that much more room in a batch
         self._batch: list[bytes] = []  # the end of the line
         self._room = FRAME_BYTES  # in the batch
@@ -93,13 +93,13 @@ class SendQueue:
     def set_sizes(self, frame_bytes: int, batch_signals: int) -> None:
         """Make smaller batches and fragments from now on, or the usual ones again."""
         self._seal()
-        self._frame_bytes = self._room = min(frame_bytes, FRAME_BYTES)
-        self._weight = -(-self._frame_bytes // min(batch_signals, BATCH_SIGNALS))
+        self.frame_bytes = self._room = min(frame_bytes, FRAME_BYTES)
+        self._weight = -(-self.frame_bytes // min(batch_signals, BATCH_SIGNALS))
 
     # -- adding --------------------------------------------------------------------------------------------
 
     def is_large(self, signal: Outgoing) -> bool:
-        return signal.size > self._frame_bytes or bool(signal.attachments)
+        return signal.size > self.frame_bytes or bool(signal.attachments)
 
     def join_batch(self, payload: bytes, sender: int) -> bool:
         """A faster `add` for the usual signal. Returns False if it has done nothing."""
@@ -137,7 +137,7 @@ class SendQueue:
             frame = _batched(self._batch)
             self._line.append(frame)
             self._line_bytes += frame.size
-            self._batch, self._room = [], self._frame_bytes
+            self._batch, self._room = [], self.frame_bytes
 
     def _line_up(self, flow: _Flow) -> None:
         self._seal()
@@ -151,7 +151,7 @@ class SendQueue:
 
     @property
     def line_bytes(self) -> int:
-        return self._line_bytes + self._frame_bytes - self._room - self._weight * len(self._batch)
+        return self._line_bytes + self.frame_bytes - self._room - self._weight * len(self._batch)
 
     @property
     def has_full_batch(self) -> bool:
@@ -191,7 +191,7 @@ class SendQueue:
         batch = self._batch
         if not batch or self._line or self._flows:
             return None
-        self._batch, self._room = [], self._frame_bytes
+        self._batch, self._room = [], self.frame_bytes
         return _batched(batch)
 
     def next_frame(self) -> Frame | None:
@@ -238,7 +238,7 @@ class SendQueue:
         return SHARED_WINDOW_BYTES if self.fragment_bytes < self._shared_until else WINDOW_BYTES
 
     def _batch_of(self, flow: _Flow) -> Frame:
-        signals, room = flow.signals, self._frame_bytes
+        signals, room = flow.signals, self.frame_bytes
         taken = [signals.popleft()]
         while signals and not (taken[0].alone or signals[0].alone or self.is_large(signals[0])):
             room -= taken[-1].size + self._weight
@@ -262,7 +262,7 @@ class SendQueue:
         assert slot is not None
         if flow.fragments is None:
             parts = [signal.payload, *signal.attachments]
-            flow.fragments, begin = cut(parts, self._frame_bytes - 1), announcement(slot, parts)
+            flow.fragments, begin = cut(parts, self.frame_bytes - 1), announcement(slot, parts)
             return Frame(Internal.BEGIN, [begin], len(begin), 0)
         data = next(flow.fragments)
         flow.sent_bytes += len(data)

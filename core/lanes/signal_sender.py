@@ -2,6 +2,10 @@
 
 Frames are taken from the queue only as fast as the connection writes them. So a signal waits for little more than the socket's
 buffer, however much others have queued.
+
+Signals that are sent together leave as one batch, when the connection calls back (`Outlet.soon`). In a dialogue, such as calls in
+sequence, there is nothing to wait for. So a signal is written immediately if the previous one left alone, nothing is queued, and the
+peer has sent something since.
 """
 
 import asyncio
@@ -14,7 +18,7 @@ from typing import Protocol
 
 from quorate.core.errors import Busy
 from quorate.core.runtime.ports import Clock, Timer
-from quorate.core.values.frames import FRAME_BYTES, HEADER_BYTES, WhenFull
+from quorate.core.values.frames import FRAME_BYTES, HEADER_BYTES, Channel, WhenFull
 
 from .rate import BURST_S, Rate, Throttle
 from .send_queue import BATCH_SIGNALS, Outgoing, SendQueue
@@ -23,6 +27,7 @@ from .signal_lane import RESERVE_BYTES, AwaitedLane, Limits, too_large
 TURN_BYTES = 1024 * 1024  # written in one turn of the loop: about a millisecond
 WOKEN_AT_ONCE = 1000  # senders that have waited for room
 LEAST_FRAME_BYTES = 1024
+_SIGNALS = Channel.SIGNALS.value
 
 
 class Outlet(Protocol):
@@ -30,8 +35,12 @@ class Outlet(Protocol):
 
     paused: bool
     frames_held: bool
+    bytes_received: int
+    soon: Callable[[Callable[[], object]], object]
 
-    def put(self, channel: int, pieces: Sequence[bytes | memoryview], size: int) -> None: ...
+    def send(self, channel: int, *pieces: bytes | memoryview, more: bool = False) -> None: ...
+
+    def send_now(self, channel: int, payload: bytes | memoryview) -> None: ...
 
     def flush(self) -> None: ...
 
@@ -72,6 +81,9 @@ class SignalSender:
         self._flows_limit_bytes = 2 * limit_bytes + self._high_bytes
         self._queue = SendQueue(limit_bytes)
         self._quick = False  # small signals need no checks
+        self._lone_at = (
+            inf  # the bytes received when the last signal left alone; inf: it did not, or others wait
+        )
         self._scheduled = False
         self._stopped = False
         self._diverted: AwaitedLane | None = None
@@ -96,6 +108,7 @@ class SignalSender:
         frame_bytes = min(FRAME_BYTES, rate.bytes_per_s * BURST_S / 2, self._high_bytes / 4, self.limit_bytes)
         signals = min(BATCH_SIGNALS, rate.messages_per_s * BURST_S / 2)
         self._queue.set_sizes(max(LEAST_FRAME_BYTES, int(frame_bytes)), max(1, int(signals)))
+        self._lone_at = inf
         self._cancel_timer()
         self._schedule()
 
@@ -109,11 +122,23 @@ class SignalSender:
         attachments: Sequence[bytes] = (),
         when_full: WhenFull = WhenFull.WAIT,
     ) -> bool:
-        if self._quick and not attachments and self._queue.join_batch(payload, sender):
-            if not self._scheduled:
-                self._scheduled = True
-                self._loop.call_soon(self._turn, context=self._context)
-            return False
+        if self._quick and not attachments:
+            outlet = self._outlet
+            if (
+                outlet.bytes_received > self._lone_at
+                and len(payload) <= self._queue.frame_bytes
+                and not outlet.paused
+            ):
+                outlet.send_now(_SIGNALS, payload)
+                self._lone_at = outlet.bytes_received
+                self.counters.messages_sent += 1
+                self.completed += 1
+                return False
+            if self._queue.join_batch(payload, sender):
+                self._lone_at = inf
+                if not self._scheduled:
+                    self._schedule()
+                return False
         size = len(payload) + sum(map(len, attachments)) if attachments else len(payload)
         return self.send(Outgoing(payload, size, sender, receiver, attachments), when_full)
 
@@ -127,6 +152,7 @@ class SignalSender:
         if self._stopped or (queue and not self._admits(signal, when_full)):
             return False
         queue.add(signal)
+        self._lone_at = inf
         self._schedule()
         if queue.has_full_batch and not (signal.alone or self._outlet.paused or self._throttle):
             self._write_frame()  # now, so that the peer works on it while this node fills the next one
@@ -190,8 +216,14 @@ class SignalSender:
 
     def _schedule(self) -> None:
         if not self._scheduled:
+            self._outlet.soon(self._turn)
             self._scheduled = True
+
+    def _go_on_later(self) -> None:
+        """Continue after the loop has done other work."""
+        if not self._scheduled:
             self._loop.call_soon(self._turn, context=self._context)
+            self._scheduled = True
 
     def _turn(self) -> None:
         self._scheduled = False
@@ -201,15 +233,15 @@ class SignalSender:
         else:
             self.counters.messages_sent += frame.signals
             self.completed += 1
-            outlet.put(frame.channel, frame.pieces, frame.size)
-            outlet.flush()
+            self._lone_at = outlet.bytes_received if frame.signals == 1 else inf
+            outlet.send_now(frame.channel, frame.pieces[0])
 
     def write(self) -> None:
         """Write what the connection and the rate allow, and wake the senders that have room again."""
         outlet, queue, written = self._outlet, self._queue, 0
         while queue and not outlet.paused and (self._throttle is None or self._may_send(self._throttle)):
             if written >= TURN_BYTES:
-                self._schedule()
+                self._go_on_later()
                 break
             if not (size := self._write_frame()):
                 break
@@ -232,7 +264,7 @@ class SignalSender:
         self.completed += frame.signals > 0
         if self._throttle is not None:
             self._throttle.sent(self._clock.monotonic(), frame.size, frame.signals)
-        self._outlet.put(frame.channel, frame.pieces, frame.size)
+        self._outlet.send(frame.channel, *frame.pieces, more=True)
         return HEADER_BYTES + frame.size
 
     def _may_send(self, throttle: Throttle) -> bool:
@@ -260,7 +292,7 @@ class SignalSender:
             islice((pair for pair in self._waiting if queue.backlog(*pair) <= self._low_bytes), WOKEN_AT_ONCE)
         )
         if len(pairs) == WOKEN_AT_ONCE:
-            self._schedule()
+            self._go_on_later()
         for pair in pairs:
             for callback in self._waiting.pop(pair, ()):
                 callback()
@@ -279,5 +311,5 @@ class SignalSender:
         self._queue = SendQueue(self.limit_bytes)
         self._cancel_timer()
         if self._waiting:
-            self._schedule()
+            self._go_on_later()
         return unconfirmed

@@ -2,12 +2,17 @@
 
 An `asyncio.Protocol` that moves bytes between a transport and two pure state machines, `Handshake` and `FrameParser`.
 Frames are parsed only after the handshake has succeeded. After `close` or `abort`, no frame is delivered.
+
+Frames that are sent together leave in one write: at the end of the read of this connection that is being handled, or else in the
+next turn of the event loop.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
+from contextvars import Context
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Protocol, cast
 
 from quorate.core.authentication.handshake import (
@@ -26,6 +31,8 @@ from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Intern
 
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
 _CHUNK_BYTES = 256 * 1024  # a write to the transport exceeds this by at most one frame
+_GATHERED_BYTES = 8 * 1024  # pieces of this average size are written without being joined
+_NAMES = Internal.NAMES.value
 
 
 @dataclass(slots=True)
@@ -75,7 +82,7 @@ class FrameSink(Protocol):
 
 
 class Connection(asyncio.Protocol):
-    """See the module's docstring. All frames of one turn of the event loop leave in one `transport.write`."""
+    """See the module's docstring."""
 
     def __init__(
         self,
@@ -92,24 +99,32 @@ class Connection(asyncio.Protocol):
         self.frames_held = False  # the sink is still busy with earlier frames, so no more are read
         self.on_writable: Callable[[], object] = lambda: None  # called when it has room again
         self.bytes_sent = self.bytes_received = 0
+        self.queued_bytes = (
+            0  # not written yet: the transport's buffer is full, or the write is still to come
+        )
         self.hybrid: HybridClock | None = None  # whose new values are sent before other frames
         self._stamped = 0
+        self._next_turn = partial(asyncio.get_running_loop().call_soon, context=Context())
+        self._after_read: list[Callable[[], object]] = []
+        self.soon: Callable[[Callable[[], object]], object] = self._next_turn
+        """Calls back at the end of the read that is being handled, or else in the next turn of the loop."""
         self._owner = owner
         self._clock = clock
         self._counters = counters
         self._close_s = close_s
         self._transport: asyncio.Transport | None = None
+        self._gathers = False  # whether the transport's `writelines` saves a copy
         self._timer: Timer | None = None
         self._sink: FrameSink | None = None
         self._parser: FrameParser | None = None
         self._frames_at_once = 1
         self._held: list[bytes] = []
-        self._unparsed: deque[bytes] = deque()
-        self._undelivered: Iterator[tuple[int, bytes]] | None = None  # for the next turns of the event loop
-        self._out: list[bytes | memoryview] = []  # headers and payloads of this turn
-        self._out_bytes = 0  # in `_out` and `_chunks`
+        self._undelivered: list[tuple[int, bytes]] | None = None  # for the next turns of the event loop
+        self._out: list[bytes | memoryview] = []  # headers and payloads for the next write
         self._chunk_bytes = 0  # in `_out`
-        self._chunks: deque[bytes] = deque()  # full chunks, which are sent before `_out`
+        self._chunks: deque[tuple[list[bytes | memoryview], int]] = (
+            deque()
+        )  # earlier writes, with their sizes
         self._flushing = False
         self._closing = False
         self._lost = False
@@ -119,6 +134,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        # Only uvloop's does. That of asyncio joins the pieces, or, in early releases of 3.12, never pauses the writer.
+        self._gathers = not isinstance(transport, asyncio.Transport)
         self._owner.connection_opened(self)
         if self._closing:  # closed before the transport was connected, or by the owner just now
             self._transport.abort()
@@ -133,12 +150,14 @@ class Connection(asyncio.Protocol):
         self._counters.bytes_received += len(data)
         if self._closing:
             return
-        if self._sink is not None:
-            self._parse(data)
-        elif self._parser is not None:
-            self._hold(data)
-        else:
+        if self._parser is None:
             self._handshake_events(self.handshake.receive(data))
+        elif self._sink is None:
+            self._hold(data)
+        elif self._undelivered is None:
+            self._deliver(self._parser.feed(data))
+        else:
+            self._undelivered += self._parser.feed(data)
 
     def eof_received(self) -> None:
         if not self._closing:
@@ -222,7 +241,7 @@ class Connection(asyncio.Protocol):
         if self._transport is not None and sum(map(len, self._held)) > _HELD_LIMIT_BYTES:
             self._transport.pause_reading()
 
-    # -- frames --------------------------------------------------------------------------------------------
+    # -- receiving -----------------------------------------------------------------------------------------
 
     def attach(self, sink: FrameSink, *, frame_limit_bytes: int, frames_at_once: int = 16) -> None:
         """Deliver frames to `sink`, beginning with those that have already arrived. A turn of the loop ends only after `frames_at_once`."""
@@ -232,74 +251,42 @@ class Connection(asyncio.Protocol):
         held, self._held = self._held, []
         if self._transport is not None and held and not self._transport.is_closing():
             self._transport.resume_reading()
-        for data in held:
-            if not self._closing:
-                self._parse(data)
+        if held and not self._closing:
+            self._deliver(self._parser.feed(b"".join(held)))
 
-    def send(self, channel: int, payload: bytes | memoryview) -> None:
-        """Queue a frame. It is written in this turn of the event loop, unless the transport's buffer is full."""
-        self.put(channel, (payload,), len(payload))
-        if not self._flushing and not self.paused and not self._closing:
-            self._flushing = True
-            asyncio.get_running_loop().call_soon(self.flush)
-
-    def put(self, channel: int, pieces: Sequence[bytes | memoryview], size: int) -> None:
-        """Queue a frame whose payload has these pieces. The caller has to `flush` afterwards."""
-        if self._closing:
-            return
-        if self.hybrid is not None and self.hybrid.last > self._stamped:
-            self._stamped = self.hybrid.last
-            self.put(Internal.CLOCK, (STAMP.pack(self._stamped),), STAMP.size)
-        self._counters.frames_sent += 1
-        self._out.append(HEADER.pack(size, channel))
-        self._out += pieces
-        self._out_bytes += HEADER_BYTES + size
-        self._chunk_bytes += HEADER_BYTES + size
-        if self._chunk_bytes >= _CHUNK_BYTES:
-            self.flush()
-
-    @property
-    def queued_bytes(self) -> int:
-        """Bytes that are not written yet: the transport's buffer is full, or this turn of the loop is not over."""
-        return self._out_bytes
-
-    @property
-    def transport_bytes(self) -> int:
-        """Bytes in the transport's buffer, which the operating system has not accepted yet."""
-        if self._transport is None or self._transport.is_closing():
-            return 0
-        return self._transport.get_write_buffer_size()
-
-    def _parse(self, data: bytes) -> None:
-        self._unparsed.append(data)
-        if self._undelivered is not None:
-            return
-        self._deliver(self._frames(), 1.0)
-        if self._undelivered is not None and self._transport is not None and not self._transport.is_closing():
-            self._transport.pause_reading()
-
-    def _frames(self) -> Iterator[tuple[int, bytes]]:
-        assert self._parser is not None
-        while self._unparsed:
-            yield from self._parser.frames(self._unparsed.popleft())
-
-    def _deliver(self, frames: Iterator[tuple[int, bytes]], share: float) -> None:
-        """Pass frames to the sink for some milliseconds. The rest follows in the next turns, before more is read."""
+    def _deliver(self, frames: list[tuple[int, bytes]], share: float = 1.0) -> None:
+        """Pass frames to the sink for some milliseconds, then write its replies. The rest follows in the next turns."""
         assert self._parser is not None and self._sink is not None
         parser, sink, counters = self._parser, self._sink, self._counters
         ends_at = self._clock.monotonic() + URGENT * SLICE_S * share
-        for count, (channel, payload) in enumerate(frames, 1):
-            counters.frames_received += 1
-            sink.frame(self, channel, payload)
-            if self._closing:
-                return
-            timed = count % self._frames_at_once == 0 or channel == Internal.NAMES  # those take milliseconds
-            if self.frames_held or (timed and self._clock.monotonic() > ends_at):
-                self._undelivered = frames
-                asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
-                return
-        if parser.error is not None:
-            sink.lane_over(self, parser.error)
+        self.soon = self._after_read.append
+        try:
+            while True:
+                for count, (channel, payload) in enumerate(frames, 1):
+                    counters.frames_received += 1
+                    sink.frame(self, channel, payload)
+                    if self._closing:
+                        return
+                    timed = count % self._frames_at_once == 0 or channel == _NAMES  # those take milliseconds
+                    if self.frames_held or (timed and self._clock.monotonic() > ends_at):
+                        self._postpone(frames[count:])
+                        return
+                if not parser.backlog:
+                    break
+                frames = parser.feed(b"")
+            if parser.error is not None:
+                sink.lane_over(self, parser.error)
+        finally:
+            self.soon = self._next_turn
+            while self._after_read:
+                self._after_read.pop(0)()
+
+    def _postpone(self, frames: list[tuple[int, bytes]]) -> None:
+        """Deliver these frames in the next turn, before more is read."""
+        self._undelivered = frames
+        asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.pause_reading()
 
     def _deliver_rest(self, since: float) -> None:
         rest, self._undelivered = self._undelivered, None
@@ -307,8 +294,7 @@ class Connection(asyncio.Protocol):
             return
         self.heard = True  # the peer is not silent: this node has not read what it has sent
         if self.frames_held:
-            self._undelivered = rest
-            asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
+            self._postpone(rest)
             return
         try:
             self._deliver(rest, fair_share(self._clock.monotonic() - since, urgency=URGENT))
@@ -318,33 +304,73 @@ class Connection(asyncio.Protocol):
         if self._undelivered is None and self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
-    def flush(self) -> None:
-        """Write what is queued, as far as the transport takes it."""
+    # -- sending -------------------------------------------------------------------------------------------
+
+    def send(self, channel: int, *pieces: bytes | memoryview, more: bool = False) -> None:
+        """Queue a frame whose payload has these pieces. It is written `soon`; with `more`, when the caller calls `flush`."""
+        if self._closing:
+            return
+        if self.hybrid is not None and self.hybrid.last > self._stamped:
+            self._stamped = self.hybrid.last
+            self.send(Internal.CLOCK, STAMP.pack(self._stamped), more=True)
+        size = sum(map(len, pieces))
+        self._counters.frames_sent += 1
+        self._out.append(HEADER.pack(size, channel))
+        self._out += pieces
+        self.queued_bytes += HEADER_BYTES + size
+        self._chunk_bytes += HEADER_BYTES + size
+        if self._chunk_bytes >= _CHUNK_BYTES:
+            self.flush()
+        elif not (more or self._flushing or self.paused):
+            self.soon(self.flush)
+            self._flushing = True
+
+    def send_now(self, channel: int, payload: bytes | memoryview) -> None:
+        """A faster `send` and `flush`."""
+        transport, counters = self._transport, self._counters
+        unstamped = self.hybrid is not None and self.hybrid.last > self._stamped
+        if unstamped or self.queued_bytes or self.paused or self._closing or transport is None:
+            self.send(channel, payload, more=True)
+            self.flush()
+        elif not transport.is_closing():
+            frame = HEADER.pack(len(payload), channel) + payload
+            transport.write(frame)
+            self.bytes_sent += len(frame)
+            counters.bytes_sent += len(frame)
+            counters.frames_sent += 1
+            counters.writes += 1
+
+    def flush(self, *, everything: bool = False) -> None:
+        """Write what is queued, until the transport's buffer is full. With `everything`, write beyond that."""
         self._flushing = False
-        if self._out:
-            self._seal()
-        chunks, transport = self._chunks, self._transport
-        while chunks and not self.paused and transport is not None and not transport.is_closing():
-            self._write(chunks.popleft())
+        out, chunks, transport = self._out, self._chunks, self._transport
+        if out:
+            # Small pieces are joined, so that a million small frames do not wait as two million objects.
+            gathered = self._gathers and self._chunk_bytes >= len(out) * _GATHERED_BYTES
+            chunks.append((out if gathered else [b"".join(out)], self._chunk_bytes))
+            self._out, self._chunk_bytes = [], 0
+        while chunks and (everything or not self.paused) and transport and not transport.is_closing():
+            pieces, size = chunks.popleft()
+            self.queued_bytes -= size
+            self.bytes_sent += size
+            self._counters.bytes_sent += size
+            self._counters.writes += 1
+            if len(pieces) == 1:
+                transport.write(pieces[0])
+            else:
+                transport.writelines(pieces)
 
-    def _seal(self) -> None:
-        """Join the queued frames into one chunk, so that a million small frames do not wait as two million objects."""
-        self._chunks.append(b"".join(self._out))
-        self._out.clear()
-        self._chunk_bytes = 0
-
-    def _write(self, data: bytes) -> None:
-        assert self._transport is not None
-        self._out_bytes -= len(data)
-        self.bytes_sent += len(data)
-        self._counters.writes += 1
-        self._counters.bytes_sent += len(data)
-        self._transport.write(data)
+    @property
+    def transport_bytes(self) -> int:
+        """Bytes in the transport's buffer, which the operating system has not accepted yet."""
+        if self._transport is None or self._transport.is_closing():
+            return 0
+        return self._transport.get_write_buffer_size()
 
     def _forget_output(self) -> None:
         self._out.clear()
         self._chunks.clear()
-        self._out_bytes = self._chunk_bytes = 0
+        self.queued_bytes = self._chunk_bytes = 0
 
     # -- closing -------------------------------------------------------------------------------------------
 
@@ -362,10 +388,7 @@ class Connection(asyncio.Protocol):
         self._begin_closing(reason)
         if self._transport is None:
             return
-        if self._out:
-            self._seal()
-        while self._chunks and not self._transport.is_closing():
-            self._write(self._chunks.popleft())
+        self.flush(everything=True)
         if not linger:
             self._transport.close()
         elif not self._transport.is_closing():

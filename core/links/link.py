@@ -4,11 +4,10 @@ The link owns both connections from the end of their handshakes. It reports its 
 both lanes, because a firewall may drop only the quieter one.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, cast
 
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import DecodeError, TooLarge
@@ -35,7 +34,7 @@ UNCAPPED_BYTES = 1024  # frames on the control lane up to this size pass any cap
 UNNEEDED = "neither node needs it"
 _REASON_LIMIT_BYTES = 512
 _SIGNALS = Channel.SIGNALS.value
-_CHANNELS = {channel.value: channel for channel in Channel}
+_FRAGMENT = Internal.FRAGMENT.value
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +91,12 @@ class Link:
         self.peer = peer
         self.over = False
         self._control, self._signals = lanes
+        self._carriers = {
+            channel.value: self._signals if channel.lane is Lane.SIGNALS else self._control
+            for channel in Channel
+        }
         self._owner = owner
-        self._handlers = handlers
+        self._handlers = cast("Mapping[int, Handler]", handlers)
         self._clock = clock
         self._config = config
         self._counters = endpoint.counters
@@ -114,7 +117,7 @@ class Link:
             for lane in (Lane.CONTROL, Lane.SIGNALS)
         }
         self._stalled_at: dict[Lane, float | None] = dict.fromkeys(Lane)
-        self._confirming = False  # at the end of this turn of the loop
+        self._confirming = False  # at the end of this read
         self._stalled_since = dict.fromkeys(Lane, now)
         self._timer: Timer | None = None
         self._probes: dict[bytes, Callable[[], None]] = {}
@@ -160,7 +163,11 @@ class Link:
                 size_bytes=size,
                 limit_bytes=self._control_limit,
             )
-        if self._control.queued_bytes >= self._config.control_buffer_bytes or not self._within_rate(size):
+        full, throttle = (
+            self._control.queued_bytes >= self._config.control_buffer_bytes,
+            self._control_throttle,
+        )
+        if full or (throttle is not None and not self._within_rate(throttle, size)):
             self._counters.dropped += 1
             self._control_counters.refused += 1
             return False
@@ -168,14 +175,14 @@ class Link:
         self._control.send(channel, payload)
         return True
 
-    def _within_rate(self, size: int) -> bool:
+    def _within_rate(self, throttle: Throttle, size: int) -> bool:
         """Whether the control lane may send a frame. Small ones always pass, because heartbeats and keepalives must not wait."""
-        if self._control_throttle is None or size <= UNCAPPED_BYTES:
+        if size <= UNCAPPED_BYTES:
             return True
         now = self._clock.monotonic()
-        if self._control_throttle.wait_s(now):
+        if throttle.wait_s(now):
             return False
-        self._control_throttle.sent(now, size, 1)
+        throttle.sent(now, size, 1)
         return True
 
     def limit_rate(self, lane: Lane, rate: Rate | None) -> None:
@@ -260,17 +267,40 @@ class Link:
     # -- frames --------------------------------------------------------------------------------------------
 
     def frame(self, connection: Connection, channel: int, payload: bytes) -> None:
-        known = _CHANNELS.get(channel)
-        if known is None:
+        """Pass a frame to the handler of its channel. An unexpected exception there does not close the link."""
+        carrier = self._carriers.get(channel)
+        if carrier is None:
             self._internal(connection, channel, payload)
-        elif (known is Channel.SIGNALS) != (connection is self._signals):
-            self.fail(f"the peer sent a frame of channel {known.name} on the wrong lane")
+        elif carrier is not connection:
+            self.fail(f"the peer sent a frame of channel {Channel(channel).name} on the wrong lane")
         else:
-            self._handle(known, payload)
+            self._received += channel == _SIGNALS
+            try:
+                if (handler := self._handlers.get(channel)) is not None:
+                    handler(self.peer, payload)
+            except Exception as error:  # noqa: BLE001 -- it is logged
+                self._handler_failed(Channel(channel), error)
+
+    def _handler_failed(self, channel: Channel, error: Exception) -> None:
+        if isinstance(error, DecodeError):
+            self._limited_log.error(
+                "%s sent an invalid message on channel %s, so the link is closed: %s",
+                self.peer.name,
+                channel.name,
+                error,
+            )
+            self.fail(f"the peer sent an invalid message on channel {channel.name}: {error}")
+        else:
+            self._counters.listener_errors += 1
+            self._limited_log.exception(
+                "the handler of channel %s raised an exception for a message from %s",
+                channel.name,
+                self.peer.name,
+            )
 
     def _fragment(self, channel: int, payload: bytes) -> None:
         try:
-            if channel == Internal.BEGIN:
+            if channel != _FRAGMENT:
                 self._assembly.begin(payload)
                 return
             whole = self._assembly.add(payload)
@@ -282,44 +312,21 @@ class Link:
             return
         if not self._confirming:
             self._confirming = True
-            asyncio.get_running_loop().call_soon(self._confirm)
+            self._signals.soon(self._confirm)
         if whole is not None:
-            self._handle(Channel.SIGNALS, whole)
+            self.frame(self._signals, _SIGNALS, whole)
 
     def _confirm(self) -> None:
         self._confirming = False
         if self._peer_reason is None:
-            self._reply(self._signals, Internal.RECEIVED, self._assembly.received_bytes.to_bytes(8))
+            self._reply(
+                self._signals, Internal.RECEIVED, self._assembly.received_bytes.to_bytes(8), more=True
+            )
             self._signals.flush()
-
-    def _handle(self, channel: Channel, payload: bytes) -> None:
-        """Pass a frame to the handler of its channel. An unexpected exception there does not close the link."""
-        if channel is Channel.SIGNALS:
-            self._received += 1
-        handler = self._handlers.get(channel)
-        if handler is None:
-            return
-        try:
-            handler(self.peer, payload)
-        except DecodeError as error:
-            self._limited_log.error(
-                "%s sent an invalid message on channel %s, so the link is closed: %s",
-                self.peer.name,
-                channel.name,
-                error,
-            )
-            self.fail(f"the peer sent an invalid message on channel {channel.name}: {error}")
-        except Exception:  # noqa: BLE001 -- it is logged, and the link goes on
-            self._counters.listener_errors += 1
-            self._limited_log.exception(
-                "the handler of channel %s raised an exception for a message from %s",
-                channel.name,
-                self.peer.name,
-            )
 
     def _internal(self, connection: Connection, channel: int, payload: bytes) -> None:
         """Handle a frame of the link itself. Ignore channels that only later versions know."""
-        if channel in (Internal.FRAGMENT, Internal.BEGIN) and connection is self._signals:
+        if (channel == _FRAGMENT or channel == Internal.BEGIN) and connection is self._signals:
             self._fragment(channel, payload)
         elif channel == Internal.RECEIVED:
             self.signals.confirmed(int.from_bytes(payload[:8]))
@@ -344,12 +351,12 @@ class Link:
             self.signals.stop()
             self._finish(connection)
 
-    def _reply(self, connection: Connection, channel: int, payload: bytes) -> None:
+    def _reply(self, connection: Connection, channel: int, payload: bytes, *, more: bool = False) -> None:
         """Reply to a frame of the link itself. Only such replies can fill the buffer this far."""
         if connection.queued_bytes > 2 * (self._config.control_buffer_bytes + self._control_limit):
             self.fail("the peer keeps asking, but does not read the replies")
         else:
-            connection.send(channel, payload)
+            connection.send(channel, payload, more=more)
 
     def lane_over(self, connection: Connection, reason: str) -> None:
         if self._peer_reason is not None:

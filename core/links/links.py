@@ -289,7 +289,7 @@ class Links:
         Returns False if there is no link. If the send queue of the control lane is full, the message is dropped and
         counted, and this also returns False: users of that lane, such as Raft, retry anyway. On the signal lane a full
         queue raises `Busy`, because signals must arrive without gaps. Raises `TooLarge` for a message over the limit of
-        either node. All messages sent in one turn of the event loop leave in one write per lane.
+        either node. Messages that are sent together leave in one write per lane (see `connection.py`).
         """
         entry = self._peers.get(peer)
         if entry is None or entry.link is None:

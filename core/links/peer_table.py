@@ -35,11 +35,9 @@ class PeerTable:
 
     def __init__(self, freed: Callable[[PeerEntry], None]) -> None:
         self._peers: dict[str, PeerEntry] = {}
+        self.get: Callable[[str], PeerEntry | None] = self._peers.get
         self._lost: dict[str, bytes] = {}
         self._freed = freed
-
-    def get(self, name: str) -> PeerEntry | None:
-        return self._peers.get(name)
 
     def current(self, name: str) -> Attempt | None:
         entry = self._peers.get(name)

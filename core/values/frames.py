@@ -7,12 +7,13 @@ chunk, and does not read payloads. It gets data only after the peer has proven t
 """
 
 import struct
-from collections.abc import Iterator
 from enum import Enum, IntEnum
+from typing import cast
 
 HEADER = struct.Struct(">IB")
 HEADER_BYTES = HEADER.size
 FRAME_BYTES = 64 * 1024  # the largest payload on the signal lane
+FRAMES_AT_ONCE = 1024  # that one call parses: a chunk may hold 50,000
 _LENGTH_MAX = 2**32 - 1
 
 
@@ -69,6 +70,9 @@ class WhenFull(Enum):
     REPLY = "as OWED, but raise Busy for a large one instead; have its sender wait only if half the reserve is used up"
 
 
+_FRAGMENT = Internal.FRAGMENT.value
+
+
 def encode_frame(channel: int, payload: bytes | memoryview) -> bytes:
     """Encode one frame. The caller has to check the size limit."""
     return HEADER.pack(len(payload), channel) + payload
@@ -81,13 +85,14 @@ class FrameParser:
     still returned, and all later bytes are ignored.
     """
 
-    __slots__ = ("_have", "_need", "error", "limit_bytes")
+    __slots__ = ("_have", "_need", "backlog", "error", "limit_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         if not 0 < limit_bytes <= _LENGTH_MAX:
             raise ValueError(f"limit_bytes must be from 1 to {_LENGTH_MAX}, not {limit_bytes}")
         self.limit_bytes = limit_bytes
         self.error: str | None = None
+        self.backlog = b""  # what `feed` has left for its next call
         self._have = bytearray()  # the beginning of an incomplete frame
         self._need = HEADER_BYTES  # the length of `_have` from which parsing can continue
 
@@ -97,42 +102,55 @@ class FrameParser:
         return len(self._have)
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Add the next bytes of the stream. Returns the frames that are now complete as (channel, payload)."""
-        return list(self.frames(data))
+        """Add the next bytes of the stream. Returns the frames that are now complete as (channel, payload).
 
-    def frames(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Like `feed`, but parse each frame only when it is requested. Use up the iterator before the next call."""
+        It returns at most `FRAMES_AT_ONCE`. While there is a `backlog`, call it again, with or without new bytes.
+        The payload of a `FRAGMENT` is a memoryview, because its receiver copies it anyway.
+        """
+        frames: list[tuple[int, bytes]] = []
         if self.error is not None:
-            return
-        start, end = 0, len(data)
-        while self._have:  # first complete the frame that has begun, without copying the rest
-            missing = self._need - len(self._have)
-            self._have += memoryview(data)[start : start + missing]
-            start += missing
-            if start > end:
-                return
-            size, channel = HEADER.unpack_from(self._have)
-            if size > self.limit_bytes:
-                self._refuse(size, channel)
-                return
-            self._need = HEADER_BYTES + size
-            if len(self._have) == self._need:
-                have, self._have = self._have, bytearray()
-                yield channel, bytes(memoryview(have)[HEADER_BYTES:])
-        self._need = HEADER_BYTES
+            return frames
+        if self.backlog:
+            data, self.backlog = self.backlog + data, b""
+        start, end = self._complete(data, frames) if self._have else 0, len(data)
         while end - start >= HEADER_BYTES:
             size, channel = HEADER.unpack_from(data, start)
             if size > self.limit_bytes:
                 self._refuse(size, channel)
-                return
+                return frames
             body = start + HEADER_BYTES
             if body + size > end:
                 self._need = HEADER_BYTES + size
                 break
+            if len(frames) == FRAMES_AT_ONCE:
+                self.backlog = data[start:]
+                return frames
             start = body + size
-            yield channel, data[body:start]
+            source = cast("bytes", memoryview(data)) if channel == _FRAGMENT else data
+            frames.append((channel, source[body:start]))
         if start < end:
             self._have += memoryview(data)[start:]
+        return frames
+
+    def _complete(self, data: bytes, frames: list[tuple[int, bytes]]) -> int:
+        """Continue the frame that has begun, and add it to `frames` if it is complete. Returns how much of `data` is used up."""
+        have, start = self._have, 0
+        while True:  # first the header, then the payload
+            missing = self._need - len(have)
+            have += memoryview(data)[start : start + missing]
+            start += missing
+            if start > len(data):
+                return len(data)
+            size, channel = HEADER.unpack_from(have)
+            if size > self.limit_bytes:
+                self._refuse(size, channel)
+                return len(data)
+            self._need = HEADER_BYTES + size
+            if len(have) == self._need:
+                self._have, self._need = bytearray(), HEADER_BYTES
+                payload = memoryview(have)[HEADER_BYTES:]
+                frames.append((channel, cast("bytes", payload) if channel == _FRAGMENT else bytes(payload)))
+                return start
 
     def _refuse(self, size: int, channel: int) -> None:
         self.error = f"a frame of {size} bytes on channel {channel} is over the limit of {self.limit_bytes}"
