@@ -4,20 +4,21 @@ When a node has died, thousands of singletons need new assignments and new owner
 """
 
 import asyncio
-from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from functools import partial
 from typing import Any
 
-from quorate.consensus import OPS_LIMIT, Compare, Get, KeyValue, Op, Put, SessionLost, Store, TxnResult
+from quorate.consensus import OPS_LIMIT, Compare, Get, Op, Put, SessionLost, Store, TxnResult
 from quorate.core import Backlog, Clock, QuorateError
+
+from .batcher import Batcher
 
 GROUP_BYTES = 64 * 1024  # of what one group stores
 RESULTS_AT_ONCE = 12  # reported in one turn of the loop, because each may start a singleton
-TAKEN_AT_ONCE = 60  # looked at in one turn of the loop; those of an ended session may be thousands
-UNDER_WAY = 8  # groups sent and not finished, for each time limit
+TAKEN_AT_ONCE = 120  # looked at in one turn of the loop; those of an ended session may be thousands
 
 
 @dataclass(slots=True)
@@ -27,34 +28,32 @@ class _Txn:
     else_: tuple[Op, ...]
     session: int
     result: asyncio.Future[TxnResult]
-
-    def resolve(self, revision: int, results: Iterator[KeyValue | None]) -> None:
-        """The transaction was carried out as part of a group. Takes its own results from those of the group."""
-        mine = tuple(islice(results, len(self.then)))
-        if not self.result.done():
-            self.result.set_result(TxnResult(True, revision, mine))
-
-    def written(self) -> list[bytes]:
-        return [op.key for op in self.then if not isinstance(op, Get)]
-
-    def size_bytes(self) -> int:
-        return sum(len(op.key) + len(op.value) for op in self.then if isinstance(op, Put))
+    start: int = 0  # of its operations among those of its group
 
 
 class TxnGroups:
     """Groups the transactions of one part of a node. Those with the same time limit go together, in order of arrival.
 
-    If a guard of a group fails, its transactions are repeated one by one. `start` runs a coroutine as a task.
+    While no other is under way, a transaction is sent in its caller's turn. If a guard of a group fails, its transactions are
+    repeated one by one. `start` runs a coroutine as a task, and `urgent` is that of `Store.txn`.
     """
 
     def __init__(
-        self, store: Store, clock: Clock, start: Callable[[Coroutine[Any, Any, None]], object]
+        self,
+        store: Store,
+        clock: Clock,
+        start: Callable[[Coroutine[Any, Any, None]], object],
+        *,
+        urgent: bool = True,
+        results_at_once: int = RESULTS_AT_ONCE,
     ) -> None:
         self._store = store
+        self._clock = clock
         self._start = start
-        self._waiting: dict[float | None, deque[_Txn]] = {}
-        self._under_way: Counter[float | None] = Counter()
-        self._backlog = Backlog(clock, RESULTS_AT_ONCE)
+        self._urgent = urgent
+        self._batchers: dict[float | None, Batcher[_Txn, list[_Txn]]] = {}
+        self._unfinished = 0  # transactions
+        self._backlog = Backlog(clock, results_at_once)
 
     async def txn(
         self,
@@ -67,47 +66,46 @@ class TxnGroups:
     ) -> TxnResult:
         """Like `Store.txn`. Raises `SessionLost` if this node's session is not `session` when its turn comes.
 
-        `timeout_s` counts from then on.
+        `timeout_s` counts from then on. That is within 0.1 s, unless many groups are waiting.
         """
-        result: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
-        waiting = self._waiting.setdefault(timeout_s, deque())
-        waiting.append(_Txn(tuple(if_), tuple(then), tuple(else_), session, result))
-        if self._under_way[timeout_s] < UNDER_WAY:
-            self._under_way[timeout_s] += 1
-            self._start(self._run(waiting, timeout_s))
-        return await result
-
-    async def _run(self, waiting: deque[_Txn], timeout_s: float | None) -> None:
-        group: list[_Txn] = []
+        branches = tuple(if_), tuple(then), tuple(else_)
+        self._unfinished += 1
         try:
-            await asyncio.sleep(0)  # others of the same turn of the loop may join
-            while waiting:
-                group = self._next(waiting)
-                if not group:
-                    await asyncio.sleep(0)
-                elif not await self._together(group, timeout_s):
-                    await asyncio.gather(*(self._alone(txn, timeout_s) for txn in group))
+            if self._unfinished == 1 and session == self._store.session.id:
+                return await self._store.txn(*branches, timeout_s=timeout_s, urgent=self._urgent)
+            result: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
+            batcher = self._batchers.get(timeout_s) or self._new_batcher(timeout_s)
+            batcher.add(_Txn(*branches, session, result))
+            return await result
         finally:
-            self._under_way[timeout_s] -= 1
-            for txn in group:
-                txn.result.cancel()  # no effect, unless this task was cancelled
+            self._unfinished -= 1
+
+    def _new_batcher(self, timeout_s: float | None) -> Batcher[_Txn, list[_Txn]]:
+        if len(self._batchers) >= TAKEN_AT_ONCE:  # a program may compute its time limits
+            self._batchers = {limit_s: one for limit_s, one in self._batchers.items() if one.senders}
+        batcher = Batcher(self._clock, self._start, self._next, partial(self._send, timeout_s))
+        return self._batchers.setdefault(timeout_s, batcher)
 
     def _next(self, waiting: deque[_Txn]) -> list[_Txn]:
         """Take the next transactions that fit into one, possibly none. Those of an ended session fail, some at a time."""
         group: list[_Txn] = []
         written: set[bytes] = set()  # a transaction can write each key once
+        session = self._store.session.id
         guards = ops = size_bytes = 0
-        for txn in list(islice(waiting, TAKEN_AT_ONCE)):
-            if txn.session != self._store.session.id and not txn.result.done():
+        for _ in range(min(len(waiting), TAKEN_AT_ONCE)):
+            txn = waiting[0]
+            if txn.session != session and not txn.result.done():
                 text = f"session {txn.session} of this node has ended; nothing happened"
                 txn.result.set_exception(SessionLost(text))
             if txn.result.done():  # or its caller was cancelled
                 waiting.popleft()
                 continue
-            guards += len(txn.if_)
-            ops += len(txn.then)
-            size_bytes += txn.size_bytes()
-            keys = txn.written()
+            txn.start, guards, ops, keys = ops, guards + len(txn.if_), ops + len(txn.then), []
+            for op in txn.then:
+                if not isinstance(op, Get):
+                    keys.append(op.key)
+                if isinstance(op, Put):
+                    size_bytes += len(op.key) + len(op.value)
             if group and (
                 max(guards, ops) > OPS_LIMIT or size_bytes > GROUP_BYTES or not written.isdisjoint(keys)
             ):
@@ -116,14 +114,25 @@ class TxnGroups:
             group.append(waiting.popleft())
         return group
 
+    async def _send(self, timeout_s: float | None, group: list[_Txn]) -> None:
+        try:
+            if not group:
+                await asyncio.sleep(0)
+            elif len(group) == 1:
+                await self._alone(group[0], timeout_s)
+            elif not await self._together(group, timeout_s):
+                await asyncio.gather(*(self._alone(txn, timeout_s) for txn in group))
+        except BaseException:
+            for txn in group:
+                txn.result.cancel()
+            raise
+
     async def _together(self, group: list[_Txn], timeout_s: float | None) -> bool:
         """Run a group. Returns False if a guard has failed."""
-        if len(group) < 2:
-            return False
         guards = [compare for txn in group for compare in txn.if_]
         ops = [op for txn in group for op in txn.then]
         try:
-            done = await self._store.txn(guards, ops, timeout_s=timeout_s, urgent=True)
+            done = await self._store.txn(guards, ops, timeout_s=timeout_s, urgent=self._urgent)
         except QuorateError as error:
             for txn in group:
                 if not txn.result.done():
@@ -131,16 +140,25 @@ class TxnGroups:
             return True
         if not done.succeeded:
             return False
-        results = iter(done.results)
-        self._backlog.add(lambda txn: txn.resolve(done.revision, results), group)
-        await asyncio.wait([txn.result for txn in group])
+        self._backlog.add(partial(_resolve, done), group)
+        if not group[-1].result.done():
+            await asyncio.wait([group[-1].result])
         return True
 
     async def _alone(self, txn: _Txn, timeout_s: float | None) -> None:
         with suppress(asyncio.InvalidStateError):  # its caller was cancelled
             try:
-                done = await self._store.txn(txn.if_, txn.then, txn.else_, timeout_s=timeout_s, urgent=True)
+                done = await self._store.txn(
+                    txn.if_, txn.then, txn.else_, timeout_s=timeout_s, urgent=self._urgent
+                )
             except QuorateError as error:
                 txn.result.set_exception(error)
             else:
                 txn.result.set_result(done)
+
+
+def _resolve(group: TxnResult, txn: _Txn) -> None:
+    """Give a transaction its own results from those of its group."""
+    if not txn.result.done():
+        mine = group.results[txn.start : txn.start + len(txn.then)]
+        txn.result.set_result(TxnResult(True, group.revision, mine))

@@ -153,8 +153,8 @@ MUTANTS = (
     Mutant(
         "a transaction of an ended session sent in the next one",
         "records/txn_groups.py",
-        "txn.session != self._store.session.id and",
-        "not self._store.session.id and",
+        "txn.session != session and",
+        "not session and",
         first="records/test_txn_groups.py::test_what_belongs_to_another_session_is_not_sent",
     ),
     Mutant(

@@ -17,7 +17,8 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.registry.records import txn_groups
-from quorate.registry.records.txn_groups import GROUP_BYTES, RESULTS_AT_ONCE, UNDER_WAY, TxnGroups
+from quorate.registry.records.batcher import UNDER_WAY
+from quorate.registry.records.txn_groups import GROUP_BYTES, RESULTS_AT_ONCE, TxnGroups
 from tests.registry.support import Cluster
 from tests.support import ManualClock, run
 
@@ -72,12 +73,12 @@ def test_only_some_groups_are_under_way_and_none_is_large(monkeypatch: pytest.Mo
         async with Cluster("a") as cluster:
             groups = Groups(cluster.stores["a"], monkeypatch)
             monkeypatch.setattr(txn_groups, "OPS_LIMIT", 10)
-            await asyncio.gather(*(groups.put(b"%d" % number) for number in range(COUNT)))
-            assert set(groups.sizes) == {10} and groups.most == UNDER_WAY
+            await asyncio.gather(*(groups.put(b"%d" % number) for number in range(1 + COUNT)))
+            assert groups.sizes == [1] + [10] * (COUNT // 10) and 1 < groups.most <= 1 + UNDER_WAY
             groups.sizes.clear()
             large = b"x" * (GROUP_BYTES // 3)
-            await asyncio.gather(*(groups.put(b"large %d" % number, value=large) for number in range(6)))
-            assert groups.sizes == [2, 2, 2]
+            await asyncio.gather(*(groups.put(b"large %d" % number, value=large) for number in range(7)))
+            assert groups.sizes == [1, 2, 2, 2]
 
     run(main())
 

@@ -1,0 +1,78 @@
+"""Group commit: what is added in one turn of the loop, or while a batch is under way, is sent as one batch."""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Generic, TypeVar
+
+from quorate.core import Clock
+
+T = TypeVar("T")
+B = TypeVar("B")
+
+UNDER_WAY = 8  # full batches that are sent without waiting for each other
+PATIENCE_S = 0.05  # after which a batch that has not ended no longer holds up the next one
+
+
+class Batcher(Generic[T, B]):
+    """`take` removes the next batch from the items that wait, and `send` carries it out. `start` runs a coroutine as a task.
+
+    Usually one batch is under way, so the batches grow with the load, and a lone item waits for no timer.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        start: Callable[[Coroutine[Any, Any, None]], object],
+        take: Callable[[deque[T]], B],
+        send: Callable[[B], Awaitable[object]],
+    ) -> None:
+        self.senders = 0  # tasks; each has one batch under way
+        self._clock = clock
+        self._start = start
+        self._take = take
+        self._send = send
+        self._waiting: deque[T] = deque()
+        self._latest: object = None  # the sender that will take new items
+        self._overflows = False  # the last batch has left items behind
+        self._batches = 0
+        self._watching = False
+
+    def add(self, item: T) -> None:
+        self._waiting.append(item)
+        if self._latest is None:
+            self._add_sender()
+        elif not self._watching:
+            self._watch()
+
+    def _add_sender(self) -> None:
+        self.senders += 1
+        self._latest = sender = object()
+        self._start(self._keep_sending(sender))
+
+    async def _keep_sending(self, sender: object) -> None:
+        waiting = self._waiting
+        try:
+            while waiting and (self._latest is sender or self._overflows):
+                batch = self._take(waiting)
+                self._batches += 1
+                self._overflows = bool(waiting)
+                if waiting and self.senders < UNDER_WAY:
+                    self._add_sender()
+                elif waiting and not self._watching:
+                    self._watch()
+                await self._send(batch)
+        finally:
+            self.senders -= 1
+            if self._latest is sender:
+                self._latest = None
+
+    def _watch(self) -> None:
+        self._watching = True
+        self._clock.call_later(PATIENCE_S, self._look, self._batches)
+
+    def _look(self, batches: int) -> None:
+        self._watching = False
+        if self._waiting and batches == self._batches:
+            self._add_sender()
+        elif self._waiting:
+            self._watch()
