@@ -12,6 +12,7 @@ keeps its place among all signals of its sender.
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import islice, repeat
 
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal
 from quorate.core.values.record import record
@@ -22,6 +23,7 @@ BATCH_SIGNALS = 64  # at most, so that the receiver can begin while the sender f
 WINDOW_BYTES = 1024 * 1024
 SHARED_WINDOW_BYTES = 128 * 1024
 _KEPT_SLOTS = 16
+_RUN_FRAGMENTS = 4  # that `only_fragments` returns at most
 _SHARED_FOR_BYTES = 4 * 1024 * 1024  # of fragments after the last frame of the line
 _SIGNALS = Channel.SIGNALS.value
 HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
@@ -193,6 +195,24 @@ class SendQueue:
             return None
         self._batch, self._room = [], self.frame_bytes
         return _batched(batch)
+
+    def only_fragments(self) -> list[tuple[bytes, memoryview]]:
+        """A faster `next_frame` for a large signal beside which nothing may leave: the pieces of some fragments, never of its last."""
+        if len(self._turns) != 1 or self._line or self._batch:
+            return []
+        flow = self._turns[0]
+        if flow.slot is None or flow.fragments is None:
+            return []
+        window_bytes = self._window_bytes() - (self.fragment_bytes - self.confirmed_bytes)
+        room_bytes = min(
+            _RUN_FRAGMENTS * FRAME_BYTES, window_bytes, flow.signals[0].size - flow.sent_bytes - 1
+        )
+        run = list(islice(flow.fragments, max(0, int(room_bytes) // FRAME_BYTES)))
+        size = sum(map(len, run))
+        flow.sent_bytes += size
+        self.fragment_bytes += size
+        self.begun_bytes += size
+        return list(zip(repeat(bytes([flow.slot])), run))
 
     def next_frame(self) -> Frame | None:
         """Remove and return the next frame; None if nothing may leave now."""

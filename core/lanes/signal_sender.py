@@ -18,7 +18,7 @@ from typing import Protocol
 
 from quorate.core.errors import Busy
 from quorate.core.runtime.ports import Clock, Timer
-from quorate.core.values.frames import FRAME_BYTES, HEADER_BYTES, Channel, WhenFull
+from quorate.core.values.frames import FRAME_BYTES, HEADER_BYTES, Channel, Internal, WhenFull
 
 from .rate import BURST_S, Rate, Throttle
 from .send_queue import BATCH_SIGNALS, Outgoing, SendQueue
@@ -28,6 +28,7 @@ TURN_BYTES = 1024 * 1024  # written in one turn of the loop: about a millisecond
 WOKEN_AT_ONCE = 1000  # senders that have waited for room
 LEAST_FRAME_BYTES = 1024
 _SIGNALS = Channel.SIGNALS.value
+_FRAGMENT = Internal.FRAGMENT.value
 
 
 class Outlet(Protocol):
@@ -243,7 +244,7 @@ class SignalSender:
             if written >= TURN_BYTES:
                 self._go_on_later()
                 break
-            if not (size := self._write_frame()):
+            if not (size := self._write_fragments() or self._write_frame()):
                 break
             written += size
         outlet.flush()
@@ -254,6 +255,15 @@ class SignalSender:
         """The peer has so many bytes of fragments."""
         self._queue.confirm(received_bytes)
         self.write()
+
+    def _write_fragments(self) -> int:
+        """Write a run of fragments, if there is one, and no cap on the rate. Returns their size."""
+        size = 0
+        if self._throttle is None:
+            for slot, data in self._queue.only_fragments():
+                self._outlet.send(_FRAGMENT, slot, data, more=True)
+                size += len(data)
+        return size
 
     def _write_frame(self) -> int:
         """Returns the size of the frame with its header, or 0 if none may leave."""

@@ -68,6 +68,13 @@ class Wire:
                     )
                     self.arrived.append(signal[0])
 
+    def pass_on_a_run(self) -> int:
+        """Returns the number of fragments."""
+        run = self.queue.only_fragments()
+        for pieces in run:
+            assert self.assembly.add(b"".join(pieces)) is None
+        return len(run)
+
 
 sends = st.tuples(
     st.integers(0, 2),
@@ -86,6 +93,7 @@ def test_all_signals_arrive_and_those_of_a_pair_in_order(
     for step in steps:
         if isinstance(step, int):
             wire.pass_on(step)
+            wire.pass_on_a_run()
         else:
             wire.send(*step)
     wire.pass_on()
@@ -158,6 +166,19 @@ def test_fragments_are_only_a_window_ahead_of_the_receiver_and_other_signals_pas
     assert 0 <= ahead - (SHARED_WINDOW_BYTES if shared else WINDOW_BYTES) < FRAME_BYTES + 100
     wire.send(2, 7)
     assert wire.queue.waits_for_receiver and len(list(iter(wire.queue.next_frame, None))) == 1
+
+
+def test_a_run_of_fragments_keeps_to_the_window_and_delays_no_other_signal() -> None:
+    wire = Wire(1 << 30)
+    large = wire.send(1, 7, attached=2 * WINDOW_BYTES)
+    wire.pass_on(1)
+    assert sum(iter(wire.pass_on_a_run, 0)) > 10
+    assert wire.queue.fragment_bytes <= WINDOW_BYTES
+    wire.queue.confirm(wire.assembly.received_bytes)
+    small = wire.send(2, 7)
+    assert wire.pass_on_a_run() == 0
+    wire.pass_on()
+    assert wire.arrived == [small, large]
 
 
 @contextlib.contextmanager

@@ -6,9 +6,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.values.frames import HEADER, HEADER_BYTES, Channel, FrameParser, Lane, encode_frame
+from quorate.core.values.frames import (
+    FRAMES_AT_ONCE,
+    HEADER,
+    HEADER_BYTES,
+    Channel,
+    FrameParser,
+    Internal,
+    Lane,
+    encode_frame,
+)
 
-frames = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=300)), max_size=20)
+frames = st.lists(
+    st.tuples(st.integers(0, 255) | st.just(Internal.FRAGMENT), st.binary(max_size=300)), max_size=20
+)
 
 
 def chunks_of(data: bytes, cuts: list[int]) -> list[bytes]:
@@ -51,6 +62,22 @@ def test_arbitrary_bytes_never_make_the_parser_hold_more_than_one_frame(data: by
     for chunk in chunks_of(data, cuts):
         parser.feed(chunk)
         assert parser.pending_bytes <= 100 + HEADER_BYTES
+
+
+def test_a_chunk_with_very_many_frames_is_parsed_in_several_calls() -> None:
+    sent = [(1, b"%d" % number) for number in range(2 * FRAMES_AT_ONCE + 10)]
+    stream, parser = b"".join(encode_frame(*frame) for frame in sent), FrameParser(5)
+    assert parser.feed(stream[:-3]) == sent[:FRAMES_AT_ONCE]
+    assert parser.feed(stream[-3:] + HEADER.pack(6, 1)) == sent[FRAMES_AT_ONCE:-10]
+    assert parser.backlog and parser.error is None
+    assert parser.feed(b"") == sent[-10:]
+    assert not parser.backlog and parser.error is not None
+
+
+def test_a_fragment_is_not_copied() -> None:
+    chunk = encode_frame(Internal.FRAGMENT, b"\0data")
+    [(_, payload)] = FrameParser(5).feed(chunk)
+    assert memoryview(payload).obj is chunk
 
 
 def test_a_frame_of_exactly_the_limit_passes() -> None:
