@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
 
+from .links import LINKS
 from .mutant import Group, Mutant
 from .processes import PROCESSES
 from .raft import RAFT
@@ -23,7 +24,7 @@ from .registry import REGISTRY
 from .sql import SQL
 from .trial import Trial
 
-GROUPS = (RAFT, PROCESSES, REGISTRY, SQL)
+GROUPS = (RAFT, PROCESSES, LINKS, REGISTRY, SQL)
 JOBS_LIMIT = 8  # of them at a time, unless told otherwise
 
 
