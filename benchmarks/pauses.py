@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from quorate.consensus.engines.client.applier import Applied, Applier
 from quorate.consensus.raft import Configuration, EntryBatch
 from quorate.consensus.raft.types import TermRun
-from quorate.consensus.state.commands import CloseSession, OpenSession, Request, Txn, encode
+from quorate.consensus.state.commands import CloseSession, OpenSession, Request, encode, pack_txn
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import Event, Put
 from quorate.consensus.watches import Watches, differences
@@ -46,7 +46,7 @@ class Store:
             puts = tuple(
                 [Put(b"n/name/%09d" % number, bytes(100), 1) for number in range(first, first + 100)]
             )
-            commands.append(encode(Request(1, first + 1, first + 1, Txn((), puts))))
+            commands.append(encode(Request(1, first + 1, first + 1, pack_txn((), puts))))
         await self._apply(commands)
 
     async def end_session(self) -> None:

@@ -31,7 +31,7 @@ from quorate.consensus.raft.journal import Journal
 from quorate.consensus.raft.leader import Leader
 from quorate.consensus.raft.messages import VoteReply
 from quorate.consensus.sessions import HolderSession, LeaderSessions
-from quorate.consensus.state.commands import CloseSession, OpenSession, Request, Txn, encode
+from quorate.consensus.state.commands import CloseSession, OpenSession, Request, encode, pack_txn
 from quorate.consensus.state.machine import SWEEP_KEYS, StoreMachine
 from quorate.consensus.storage import open_data_dir
 from quorate.consensus.storage.records import Framing, Kind
@@ -180,7 +180,7 @@ def machine_with_a_session() -> StoreMachine:
 def a_request_is_done_once() -> bool:
     machine = machine_with_a_session()
     for index in (2, 3):
-        machine.apply(index, encode(Request(1, 1, 0, Txn((), (Put(b"k", b"v"),), ()))))
+        machine.apply(index, encode(Request(1, 1, 0, pack_txn((), (Put(b"k", b"v"),), ()))))
     found = machine.get(b"k")
     return found is not None and found.version == 1
 
@@ -208,18 +208,18 @@ def a_key_that_is_removed_and_put_again_is_another() -> bool:
 
 def a_watch_is_told_of_what_a_snapshot_skipped() -> bool:
     before, after = StoreMachine(), machine_with_a_session()
-    after.apply(2, encode(Request(1, 1, 0, Txn((), (Put(b"k", b"v"),), ()))))
+    after.apply(2, encode(Request(1, 1, 0, pack_txn((), (Put(b"k", b"v"),), ()))))
     told: list[object] = []
     nothing = SimpleNamespace(skipped=lambda now: None)
     store = SimpleNamespace(
-        _machine=after,
+        _machine=before,
         _keeper=SimpleNamespace(session=SimpleNamespace(id=0)),
         _watches=SimpleNamespace(dispatch=told.extend),
         _caught_up=lambda: None,
         _writes=nothing,
         _clock=SimpleNamespace(monotonic=lambda: 0.0),
     )
-    asyncio.run(RaftStore.on_restored(cast(RaftStore, store), before))
+    asyncio.run(RaftStore.on_restored(cast(RaftStore, store), after))
     return len(told) == 1
 
 
@@ -340,7 +340,7 @@ def the_keys_of_a_session_are_removed_in_slices() -> bool:
     session = machine.apply(1, encode(OpenSession(b"nonce", "n", 1, b"", 3.0))).session
     for number in range(SWEEP_KEYS + 1):
         put = Put(b"%d" % number, b"", session)
-        machine.apply(2 + number, encode(Request(session, 1 + number, 1 + number, Txn((), (put,), ()))))
+        machine.apply(2 + number, encode(Request(session, 1 + number, 1 + number, pack_txn((), (put,), ()))))
     closed = machine.apply(machine.applied_index + 1, encode(CloseSession(session)))
     return len(closed.events) <= SWEEP_KEYS
 

@@ -29,7 +29,7 @@ from quorate.consensus.errors import LogCorrupt
 from quorate.consensus.raft import Configuration, Recovered, Snapshot
 from quorate.consensus.raft.membership import encode_configuration
 from quorate.consensus.raft.types import EntryBatch, TermRun
-from quorate.consensus.state.commands import Request, decode
+from quorate.consensus.state.commands import EQUAL, LESS, UNEQUAL, VALUE, Request, decode
 from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import SWEEP_KEYS, StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot, read_snapshot
@@ -38,7 +38,7 @@ from quorate.consensus.storage.datadir import Format1, Identity, refused
 from quorate.consensus.storage.replacement import is_replaced, replace_log
 from quorate.consensus.storage.segments import ADVICE
 from quorate.consensus.storage.storage import read_storage
-from quorate.consensus.store import NO_SESSION, Compare, KeyValue, TxnResult
+from quorate.consensus.store import NO_SESSION, KeyValue, TxnResult
 from quorate.core import Disk, pack, unpack
 
 log = logging.getLogger("quorate.consensus")
@@ -139,18 +139,16 @@ def _present_command(command: bytes, machine: StoreMachine) -> bytes:
         return command
     fields: Any = unpack(command, members_limit=len(command))
     *head, if_, then, else_ = fields
-    if_ = [
-        [_present_key(key), *rest]
-        for (key, *rest), compare in zip(if_, request.txn.if_, strict=True)
-        if not _held_for_absent_key(compare, machine)
-    ]
+    if_ = [[_present_key(key), *rest] for key, *rest in if_ if not _held_for_absent_key(machine, key, *rest)]
     return pack([*head, if_, list(map(_present_op, then)), list(map(_present_op, else_))])
 
 
-def _held_for_absent_key(compare: Compare, machine: StoreMachine) -> bool:
-    if compare.target != "value" or machine.get(_present_key(compare.key)) is not None:
+def _held_for_absent_key(
+    machine: StoreMachine, key: bytes, target: int, relation: int, value: object
+) -> bool:
+    if target != VALUE or machine.get(_present_key(key)) is not None:
         return False
-    return compare.op in (("!=", "<") if compare.value else ("==",))
+    return relation in ((UNEQUAL, LESS) if value else (EQUAL,))
 
 
 def _present_op(op: list[Any]) -> list[Any]:

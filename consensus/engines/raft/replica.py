@@ -40,7 +40,6 @@ from quorate.consensus.raft import (
     Snapshot,
     encode,
 )
-from quorate.consensus.state.commands import Command
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import RaftStorage
 from quorate.consensus.storage.stats import LogStats, SyncTimes
@@ -69,8 +68,8 @@ class ReplicaListener(Protocol):
         """More keys of the sessions that the last applied entry ended were removed."""
         ...
 
-    async def on_restored(self, before: "StoreMachine") -> None:
-        """A snapshot from the leader has replaced the state machine; entries were skipped. `before` is the old state.
+    async def on_restored(self, machine: StoreMachine) -> None:
+        """A snapshot from the leader has replaced the state machine; entries were skipped. `machine` is the new one.
 
         No further entry is applied before this returns.
         """
@@ -194,10 +193,6 @@ class Replica:
         self.check_leading()
         self._proposals.append((command, refused))
         self._wake()
-
-    def expect(self, command: bytes, decoded: Command) -> None:
-        """`command` is about to be proposed. It will not be decoded again when it is applied here."""
-        self._applier.expect(command, decoded)
 
     def read_index(self) -> asyncio.Future[int]:
         """An index that covers everything that was acknowledged before this call, confirmed by a quorum.
@@ -539,10 +534,10 @@ class Replica:
         if self._stopped is not None:
             return
         meta = snapshot.meta
-        before = self._applier.replace(machine, meta.term)
+        self._applier.replace(machine, meta.term)
         self._raft.applied(meta.index)
         log.info("installed a snapshot at entry %d of term %d", meta.index, meta.term)
-        await self._listener.on_restored(before)
+        await self._listener.on_restored(machine)
         if self.stopped:
             return
         self._installing = False

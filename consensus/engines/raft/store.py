@@ -46,7 +46,6 @@ from quorate.consensus.errors import DiskFailed, NotLeader, OutcomeUnknown, Stor
 from quorate.consensus.raft import Change, Configuration, NodeId, ProposalRefused, Snapshot, Stall
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, admit
-from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.storage.stats import LogStats
@@ -367,13 +366,6 @@ class RaftStore(StoreClient):
 
     # For the client's half
 
-    @property
-    def _machine(self) -> StoreMachine:
-        return self._replica.machine
-
-    def _expect(self, command: bytes, decoded: Command) -> None:
-        self._replica.expect(command, decoded)
-
     def _node_to_ask(self) -> str | None:
         return self._replica.leader
 
@@ -479,7 +471,7 @@ class RaftStore(StoreClient):
                     log.info("refused a %s of %s for another node", type(command).__name__, peer)
                     self._send_message(peer, Refused(question.id, RefusalReason.STOPPED, ""))
                     continue
-                self._replica.expect(question.command, command)
+                self._machine.expect(question.command, command)
             if not self._member_service.relay(peer, question):
                 self._leader_service.ask(question, lambda answer: self._send_message(peer, answer))
 

@@ -178,7 +178,7 @@ def test_the_nodes_whose_sessions_have_expired_are_named_in_the_log(caplog: pyte
         desk = Desk()
         desk.desk.refresh()
         late, closed = desk.open_session(), desk.open_session()
-        txn = commands.Txn((), (Put(b"n/1", b"", late), Put(b"n/2", b"", late)))
+        txn = commands.pack_txn((), (Put(b"n/1", b"", late), Put(b"n/2", b"", late)))
         desk.apply(commands.Request(late, 1, 1, txn))
         desk.ask(Keepalive(1, late))
         await desk.replica.confirm()

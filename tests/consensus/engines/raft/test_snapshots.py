@@ -13,7 +13,6 @@ from quorate.consensus.raft import Configuration, EntryBatch, SnapshotMeta, Term
 from quorate.consensus.raft.membership import encode_configuration
 from quorate.consensus.raft.messages import AppendReply, AppendRequest, SnapshotChunk, SnapshotReply
 from quorate.consensus.state import commands
-from quorate.consensus.state.commands import Command
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.core import SLICE_S, DecodeError
 from tests.support import ManualClock, turns
@@ -411,10 +410,10 @@ def test_entries_that_take_long_to_apply_leave_time_to_others() -> None:
         clock, in_turn, failures = ManualClock(), [0], list[Exception]()
 
         class Slow(StoreMachine):
-            def apply(self, index: int, command: bytes, decoded: Command | None = None) -> Outcome:
+            def apply(self, index: int, command: bytes) -> Outcome:
                 clock.skip(SLICE_S / 5)
                 in_turn[-1] += 1
-                return super().apply(index, command, decoded)
+                return super().apply(index, command)
 
         applier = Applier(clock, Slow(), lambda _: None, lambda _: None, failures.append)
         applier.take(EntryBatch(1, (TermRun(1, 60), TermRun(2, 40)), [b""] * 100))
