@@ -32,13 +32,15 @@ class NodeSession:
 
     @property
     def id(self) -> int:
-        return self._holder.id if self.valid() else NO_SESSION
+        if self._clock.monotonic() < self._holder.valid_until:
+            return self._holder.id
+        self._ran_out()
+        return NO_SESSION
 
     def valid(self) -> bool:
-        if self._holder.valid(self._clock.monotonic()):
+        if self._clock.monotonic() < self._holder.valid_until:
             return True
-        if self._told != NO_SESSION:
-            self._lapsed()
+        self._ran_out()
         return False
 
     def valid_for_s(self) -> float:
@@ -82,6 +84,11 @@ class NodeSession:
                     self._subscribers.tell(believed, True)
         finally:
             self._settling = False
+
+    def _ran_out(self) -> None:
+        """Let the holder give the session up for good, and have the loss reported."""
+        if not self._holder.valid(self._clock.monotonic()) and self._told != NO_SESSION:
+            self._lapsed()
 
     def _believed(self) -> int:
         return self._holder.id if self._holder.valid(self._clock.monotonic()) else NO_SESSION

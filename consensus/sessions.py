@@ -173,28 +173,20 @@ class HolderSession:
         assert 0.0 <= drift < 1.0 and keepalive_s > 0.0
         self._drift = drift
         self._keepalive_s = keepalive_s
-        self._id = NO_SESSION
+        self.id = NO_SESSION
+        """The session that this node relies on; 0 if there is none. Check `valid` before acting under it."""
         self._lifetime_s = 0.0
         self._cleanup_s = 0.0  # from `valid_until` to the first moment at which the store can have ended it
         self._lapsed = NO_SESSION  # the last session that ran out, and when the store can have ended it
         self._lapsed_until = float("-inf")
-        self._valid_until = float("-inf")
+        self.valid_until = float("-inf")
+        """The first moment at which the session may have ended; minus infinity if there is none. It is `valid` before."""
         self._highest_id = NO_SESSION
         self._last_sent = float("-inf")
         self._tokens = 0
         # By token, oldest first: when this keepalive was sent, and the lifetime that it gives if it is confirmed.
         self._in_flight: dict[int, tuple[float, float]] = {}
         self._confirmed_s = 0.0  # the lifetime that the last confirmed one gave
-
-    @property
-    def id(self) -> int:
-        """The session that this node relies on; 0 if there is none. Check `valid` before acting under it."""
-        return self._id
-
-    @property
-    def valid_until(self) -> float:
-        """The first moment at which the session may have ended; minus infinity if there is none."""
-        return self._valid_until
 
     def opened(self, info: SessionInfo, first_sent_at: float, now: float) -> bool:
         """The store replied to an open, the first copy of which was sent at `first_sent_at`.
@@ -204,25 +196,25 @@ class HolderSession:
         a new one with a new nonce.
         """
         lifetime_s = info.ttl_s * (1.0 - self._drift)
-        if self._id != NO_SESSION:
-            return info.id == self._id and self.valid(now)
+        if self.id != NO_SESSION:
+            return info.id == self.id and self.valid(now)
         if info.id <= self._highest_id or now >= first_sent_at + lifetime_s:
             return False
-        self._id = self._highest_id = info.id
+        self.id = self._highest_id = info.id
         self._lifetime_s = lifetime_s
         self._cleanup_s = info.ttl_s * (1.0 - self._drift / 2) / (1.0 + self._drift / 2) - lifetime_s
-        self._valid_until, self._confirmed_s = first_sent_at + lifetime_s, lifetime_s
+        self.valid_until, self._confirmed_s = first_sent_at + lifetime_s, lifetime_s
         self._last_sent = now
         return True
 
     def prolonged(self, info: SessionInfo) -> None:
         """The store has given a session a longer lifetime. It counts for the keepalives from now on."""
-        if info.id == self._id:
+        if info.id == self.id:
             self._lifetime_s = max(self._lifetime_s, info.ttl_s * (1.0 - self._drift))
 
     def sending(self, now: float) -> int:
         """Record that a keepalive for `id` is about to be sent. Returns a token for `confirmed`."""
-        assert self._id != NO_SESSION, "a keepalive without a session"
+        assert self.id != NO_SESSION, "a keepalive without a session"
         self._last_sent = now
         self._tokens += 1
         self._in_flight[self._tokens] = now, self._lifetime_s
@@ -240,22 +232,22 @@ class HolderSession:
         sent_at, lifetime_s = self._in_flight.pop(token, (float("-inf"), 0.0))
         if not self.valid(now):
             return False
-        if sent_at + lifetime_s > self._valid_until:
-            self._valid_until, self._confirmed_s = sent_at + lifetime_s, lifetime_s
+        if sent_at + lifetime_s > self.valid_until:
+            self.valid_until, self._confirmed_s = sent_at + lifetime_s, lifetime_s
         return True
 
     def valid(self, now: float) -> bool:
         """Whether the session is certainly alive at `now`. Once it was not, its id is given up for good."""
-        if now < self._valid_until:
+        if now < self.valid_until:
             return True
-        if self._id != NO_SESSION:
-            self._lapsed, self._lapsed_until = self._id, self._valid_until + self._cleanup_s
+        if self.id != NO_SESSION:
+            self._lapsed, self._lapsed_until = self.id, self.valid_until + self._cleanup_s
         self._give_up()
         return False
 
     def valid_for_s(self, now: float) -> float:
         """For how many more seconds the session is certainly alive; 0 if it may have ended."""
-        return self._valid_until - now if self.valid(now) else 0.0
+        return self.valid_until - now if self.valid(now) else 0.0
 
     def part_left(self, now: float) -> float:
         """The time left as a fraction of the full lifetime, between 0 and 1."""
@@ -266,22 +258,22 @@ class HolderSession:
 
         This is slightly longer than `valid_for_s`.
         """
-        if self.valid(now) and session == self._id:
-            return self._valid_until + self._cleanup_s - now
+        if self.valid(now) and session == self.id:
+            return self.valid_until + self._cleanup_s - now
         return self._lapsed_until - now if session == self._lapsed else 0.0
 
     def gone(self, session: int) -> bool:
         """The store reports that `session` has ended. Returns True if this node relied on it."""
         if session == self._lapsed:
             self._lapsed = NO_SESSION
-        if session == NO_SESSION or session != self._id:
+        if session == NO_SESSION or session != self.id:
             return False
         self._give_up()
         return True
 
     def closing(self) -> int:
         """Stop relying on the session, so that it can be closed. Returns its id, or 0 if there was none."""
-        session = self._id
+        session = self.id
         self._give_up()
         return session
 
@@ -290,9 +282,9 @@ class HolderSession:
 
         It does not wait for the reply to the last one, so the session survives the loss of a message.
         """
-        return self._last_sent + self._keepalive_s if self._id != NO_SESSION else None
+        return self._last_sent + self._keepalive_s if self.id != NO_SESSION else None
 
     def _give_up(self) -> None:
-        self._id = NO_SESSION
-        self._valid_until = float("-inf")
+        self.id = NO_SESSION
+        self.valid_until = float("-inf")
         self._in_flight.clear()

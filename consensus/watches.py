@@ -6,9 +6,11 @@ callbacks nor the engine are affected: an engine that is interrupted in the midd
 """
 
 import logging
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice
+from operator import attrgetter
 from typing import ParamSpec, TypeVar
 
 from .store import Event, KeyValue
@@ -20,6 +22,7 @@ WatchCallback = Callable[[Sequence[Event]], None]
 DIFFERENCE_SLICE = 500  # keys compared, or events returned, in one step: about a millisecond
 
 logger = logging.getLogger("quorate.consensus")
+_revision_of = attrgetter("revision")
 
 
 def call_isolated(callback: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
@@ -98,19 +101,27 @@ class Watches:
         return subscription
 
     def dispatch(self, events: Iterable[Event]) -> None:
-        """Call each watch once with all of its events, in their order."""
-        due: dict[Subscription, tuple[WatchCallback, list[Event]]] = {}
+        """Call each watch once with all of its events. They must be in the order of their revisions."""
+        watched, lengths = self._by_prefix, self._lengths
+        found: dict[bytes, list[Event]] = {}
         for event in events:
             key = event.key
-            for length in self._lengths:
-                if length > len(key):
-                    break
-                for subscription, (callback, since) in self._by_prefix.get(key[:length], {}).items():
-                    if event.revision > since:
-                        due.setdefault(subscription, (callback, []))[1].append(event)
-        for subscription, (callback, matching) in due.items():
+            for length in lengths:
+                prefix = key[:length]
+                if prefix in watched and len(prefix) == length:
+                    if prefix in found:
+                        found[prefix].append(event)
+                    else:
+                        found[prefix] = [event]
+        due: list[tuple[Subscription, WatchCallback, tuple[Event, ...]]] = []
+        for prefix, matching in found.items():
+            for subscription, (callback, since) in watched[prefix].items():
+                first = 0 if matching[0].revision > since else bisect_right(matching, since, key=_revision_of)
+                if first < len(matching):
+                    due.append((subscription, callback, tuple(matching[first:])))
+        for subscription, callback, later in due:
             if subscription.active:
-                call_isolated(callback, tuple(matching))
+                call_isolated(callback, later)
 
     def clear(self) -> None:
         """Cancel all watches."""

@@ -54,6 +54,7 @@ AnyStore = MemoryStore | RaftStore | MemberStore | Store
 Engine = Literal["raft", "pysyncobj", "memory", "sql"] | EtcdAddress
 Role = Literal["voter", "member"]
 _SHARED, _NAMES, _PACE = "shared store", "names in", "election"  # features, or how they begin
+_CHANNELS = {channel: Channel(channel) for channel in StoreChannel}
 REPLICATED = {
     "raft": Raft,
     "pysyncobj": PySyncObjCore,
@@ -324,7 +325,7 @@ async def open_store(
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
     for channel in StoreChannel:
-        node.lowlevel.on_channel(Channel(channel), partial(_receive, store, channel))
+        node.lowlevel.on_channel(_CHANNELS[channel], partial(_receive, store, channel))
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
@@ -400,7 +401,7 @@ class _Wire:
         self._kept: set[str] = set()
 
     def send(self, peer: str, channel: StoreChannel, payload: bytes) -> bool:
-        return self._node.lowlevel.send_channel(peer, Channel(channel), payload)
+        return self._node.lowlevel.send_channel(peer, _CHANNELS[channel], payload)
 
     def linked(self) -> Collection[str]:
         return self._links.connected()

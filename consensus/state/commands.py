@@ -5,13 +5,17 @@ for bytes from another node), never when it is applied. So a limit may change be
 entries mean. `decode`, however, must accept and reject the same bytes in every version that shares a log. A new kind,
 or a new field of an old kind, may be proposed only once every voter knows it.
 
+A transaction has one form from its caller to the state machine: the tuples that msgpack writes and reads (`Txn`). Every
+node decodes every entry, so a compare or an operation costs no object and no call of its own.
+
 For anything but a well-formed command, `decode` raises `ValueError`. Apart from `MemoryError`, it raises nothing else.
 """
 
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal, NamedTuple
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
 
 from quorate.consensus.store import (
     KEY_LIMIT_BYTES,
@@ -30,17 +34,25 @@ COMMAND_LIMIT_BYTES = 3 * 1024 * 1024  # of one command; with what Raft adds, be
 NAME_LIMIT_BYTES = 512  # a holder's node name
 TOKEN_LIMIT_BYTES = 64  # a nonce or the id of a data directory
 TTL_LIMIT_S = 24 * 3600.0
+_INTEGER_START: Final = -(2**63)
 _INTEGER_END: Final = 2**63
 
 _OPEN, _CLOSE, _EXPIRE, _REQUEST, _PROLONG = range(1, 6)
-_PUT, _DELETE, _GET = 0, 1, 2
-_Target = Literal["create", "mod", "version", "value", "session"]
-_Relation = Literal["==", "!=", "<", ">"]
-_TARGETS: tuple[_Target, ...] = ("create", "mod", "version", "value", "session")
-_RELATIONS: tuple[_Relation, ...] = ("==", "!=", "<", ">")
-_TARGET_CODES = {name: code for code, name in enumerate(_TARGETS)}
-_RELATION_CODES = {name: code for code, name in enumerate(_RELATIONS)}
-_VALUE, _SESSION = _TARGET_CODES["value"], _TARGET_CODES["session"]
+PUT, DELETE, GET = range(3)  # the kinds of operations
+CREATE, MOD, VERSION, VALUE, SESSION = range(5)  # the targets of compares
+EQUAL, UNEQUAL, LESS, GREATER = range(4)  # their relations
+_TARGETS = {"create": CREATE, "mod": MOD, "version": VERSION, "value": VALUE, "session": SESSION}
+_RELATIONS = {"==": EQUAL, "!=": UNEQUAL, "<": LESS, ">": GREATER}
+_key_of = itemgetter(1)
+
+Compares = tuple[tuple[bytes, int, int, Any], ...]
+"""Each is `(key, target, relation, value)`. The value is bytes for the target `VALUE`, and otherwise an integer."""
+
+Branch = tuple[tuple[Any, ...], ...]
+"""Operations, in order: `(PUT, key, value, session)`, `(DELETE, key)` or `(GET, key)`. Later ones see earlier ones."""
+
+Txn = tuple[Compares, Branch, Branch]
+"""Do the first branch if every compare holds, else the second. Only `pack_txn` and `decode` make one."""
 
 
 class RequestLimits(NamedTuple):
@@ -99,15 +111,6 @@ class ExpireSessions:
 
 
 @record(frozen=True, slots=True)
-class Txn:
-    """Do `then` if every compare of `if_` holds, else `else_`, in order. Later operations see earlier ones."""
-
-    if_: tuple[Compare, ...]
-    then: tuple[Op, ...]
-    else_: tuple[Op, ...] = ()
-
-
-@record(frozen=True, slots=True)
 class Request:
     """A transaction of one client. It is applied once, however often it arrives.
 
@@ -132,7 +135,12 @@ def encode(command: Command) -> bytes:
     packed: bytes
     match command:
         case Request():
-            packed = _pack_request(command)
+            session, sequence, acked_below = command.session, command.sequence, command.acked_below
+            if not (0 <= session < _INTEGER_END and 0 <= acked_below <= sequence < _INTEGER_END):
+                _integer(session, "session")
+                _integer(sequence, "sequence")
+                raise EncodeError("acked_below must be from 0 to the sequence", "acked_below")
+            packed = pack((_REQUEST, session, sequence, acked_below, *command.txn))
         case OpenSession():
             packed = _pack_open(command)
         case CloseSession(session):
@@ -143,7 +151,8 @@ def encode(command: Command) -> bytes:
             packed = pack((_EXPIRE, [_integer(session, "sessions") for session in sessions]))
         case _:
             raise EncodeError(f"{type(command).__name__} is not a command")
-    _require_size("the request", len(packed), COMMAND_LIMIT_BYTES)
+    if len(packed) > COMMAND_LIMIT_BYTES:
+        raise _too_large("the request", len(packed), COMMAND_LIMIT_BYTES)
     return packed
 
 
@@ -163,21 +172,20 @@ def admit(data: bytes) -> Command:
     return command
 
 
-def _require_few(txn: Txn) -> None:
-    if max(len(txn.if_), len(txn.then), len(txn.else_)) > OPS_LIMIT:
-        for part, name in ((txn.if_, "if_"), (txn.then, "then"), (txn.else_, "else_")):
-            if len(part) > OPS_LIMIT:
-                raise TooLarge(
-                    f"{name} has {len(part)} parts, the limit is {OPS_LIMIT}. Split the transaction"
-                )
+def pack_txn(if_: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op] = ()) -> Txn:
+    """A transaction as the log has it. Raises `TooLarge`, and `EncodeError` for an invalid part."""
+    txn = _pack_compares(if_), _pack_branch(then, "then"), _pack_branch(else_, "else_") if else_ else ()
+    if max(map(len, txn)) > OPS_LIMIT:
+        raise _too_many(txn)
+    return txn
 
 
 def require_once(txn: Txn) -> None:
     """Raise `EncodeError` if a branch writes a key twice. The state machine could do that, but etcd could not."""
-    for branch in (txn.then, txn.else_):
-        if len(branch) > 1:
-            written = [op.key for op in branch if type(op) is not Get]
-            if len(written) > 1 and len(set(written)) < len(written):
+    for branch in txn[1:]:
+        if len(branch) > 1 and len(set(map(_key_of, branch))) < len(branch):
+            written = [op[1] for op in branch if op[0] != GET]
+            if len(set(written)) < len(written):
                 twice = next(key for key in written if written.count(key) > 1)
                 raise EncodeError(
                     f"a transaction can write a key only once, and this one writes {twice!r:.100} twice"
@@ -185,17 +193,19 @@ def require_once(txn: Txn) -> None:
 
 
 def _require_limits(data: bytes, txn: Txn) -> None:
-    """Like `encode`, for a request that was decoded, so that its types are right. Raises `TooLarge`."""
-    _require_size("the request", len(data), COMMAND_LIMIT_BYTES)
-    _require_few(txn)
-    for compare in txn.if_:
-        _require_size("a key", len(compare.key), KEY_LIMIT_BYTES)
-        if type(compare.value) is bytes:
-            _require_size("a value", len(compare.value), VALUE_LIMIT_BYTES)
-    for op in (*txn.then, *txn.else_):
-        _require_size("a key", len(op.key), KEY_LIMIT_BYTES)
-        if isinstance(op, Put):
-            _require_size("a value", len(op.value), VALUE_LIMIT_BYTES)
+    """Check what `pack_txn` and `encode` do, for a request that was decoded. Raises `TooLarge`."""
+    if max(map(len, txn)) > OPS_LIMIT:
+        raise _too_many(txn)
+    if len(data) <= KEY_LIMIT_BYTES:  # then none of its parts is too large
+        return
+    if_, then, else_ = txn
+    ops = then + else_
+    keys = [*map(itemgetter(0), if_), *map(_key_of, ops)]
+    _require_size("a key", max(map(len, keys), default=0), KEY_LIMIT_BYTES)
+    if len(data) > VALUE_LIMIT_BYTES:
+        _require_size("the request", len(data), COMMAND_LIMIT_BYTES)
+        values = [one[3] for one in if_ if one[1] == VALUE] + [op[2] for op in ops if op[0] == PUT]
+        _require_size("a value", max(map(len, values), default=0), VALUE_LIMIT_BYTES)
 
 
 def decode(data: bytes) -> Command:
@@ -231,65 +241,53 @@ def decode(data: bytes) -> Command:
 # Encoding. The names for errors are built only when something is wrong, because they cost more than the checks.
 
 
-def _pack_request(request: Request) -> bytes:
-    _integer(request.session, "session")
-    _integer(request.sequence, "sequence")
-    _integer(request.acked_below, "acked_below")
-    if request.acked_below > request.sequence:
-        raise EncodeError("acked_below is above the sequence", "acked_below")
-    txn = request.txn
-    _require_few(txn)
-    return pack(
-        (
-            _REQUEST,
-            request.session,
-            request.sequence,
-            request.acked_below,
-            [_pack_compare(compare, number) for number, compare in enumerate(txn.if_)],
-            _pack_ops(txn.then, "then"),
-            _pack_ops(txn.else_, "else_"),
-        )
-    )
+def _pack_compares(compares: Sequence[Compare]) -> Compares:
+    packed: list[tuple[bytes, int, int, Any]] = []
+    for compare in compares:
+        try:
+            key, value = compare.key, compare.value
+            target, relation = _TARGETS[compare.target], _RELATIONS[compare.op]
+        except (KeyError, TypeError, AttributeError):
+            raise EncodeError(f"{compare!r} is not a valid compare", f"if_[{len(packed)}]") from None
+        if target == SESSION:
+            key, relation = b"", EQUAL
+            if type(value) is not int or not 0 <= value < _INTEGER_END:
+                _integer(value, f"if_[{len(packed)}].value")
+        elif target == VALUE:
+            if type(value) is not bytes or len(value) > VALUE_LIMIT_BYTES:
+                _bytes(value, f"if_[{len(packed)}].value", VALUE_LIMIT_BYTES)
+        elif type(value) is not int or not _INTEGER_START <= value < _INTEGER_END:
+            raise EncodeError(
+                f"{compare.target} must be compared with a 64-bit integer", f"if_[{len(packed)}].value"
+            )
+        if type(key) is not bytes or len(key) > KEY_LIMIT_BYTES:
+            _bytes(key, f"if_[{len(packed)}].key", KEY_LIMIT_BYTES)
+        packed.append((key, target, relation, value))
+    return tuple(packed)
 
 
-def _pack_compare(compare: Compare, number: int) -> tuple[bytes, int, int, int | bytes]:
-    try:
-        target = _TARGET_CODES[compare.target]
-        relation = _RELATION_CODES[compare.op]
-    except (KeyError, TypeError, AttributeError):
-        raise EncodeError(f"{compare!r} is not a valid compare", f"if_[{number}]") from None
-    value = compare.value
-    if target == _SESSION:
-        return b"", target, 0, _integer(value, f"if_[{number}].value")
-    if target == _VALUE:
-        _bytes(value, f"if_[{number}].value", VALUE_LIMIT_BYTES)
-    elif type(value) is not int or not -_INTEGER_END <= value < _INTEGER_END:
-        raise EncodeError(f"{compare.target} must be compared with a 64-bit integer", f"if_[{number}].value")
-    if type(compare.key) is not bytes or len(compare.key) > KEY_LIMIT_BYTES:
-        _bytes(compare.key, f"if_[{number}].key", KEY_LIMIT_BYTES)
-    return compare.key, target, relation, value
-
-
-def _pack_ops(ops: Sequence[Op], branch: str) -> list[tuple[Any, ...]]:
+def _pack_branch(ops: Sequence[Op], name: str) -> Branch:
     packed: list[tuple[Any, ...]] = []
-    for number, op in enumerate(ops):
-        kind = type(op)
-        if kind is Put:
-            assert isinstance(op, Put)
-            if type(op.value) is not bytes or len(op.value) > VALUE_LIMIT_BYTES:
-                _bytes(op.value, f"{branch}[{number}].value", VALUE_LIMIT_BYTES)
-            if type(op.session) is not int or not 0 <= op.session < _INTEGER_END:
-                _integer(op.session, f"{branch}[{number}].session")
-            packed.append((_PUT, op.key, op.value, op.session))
-        elif kind is Delete:
-            packed.append((_DELETE, op.key))
-        elif kind is Get:
-            packed.append((_GET, op.key))
+    for op in ops:
+        fields: tuple[Any, ...]
+        if type(op) is Put:
+            value, session = op.value, op.session
+            if type(value) is not bytes or len(value) > VALUE_LIMIT_BYTES:
+                _bytes(value, f"{name}[{len(packed)}].value", VALUE_LIMIT_BYTES)
+            if type(session) is not int or not 0 <= session < _INTEGER_END:
+                _integer(session, f"{name}[{len(packed)}].session")
+            fields = PUT, op.key, value, session
+        elif type(op) is Get:
+            fields = GET, op.key
+        elif type(op) is Delete:
+            fields = DELETE, op.key
         else:
-            raise EncodeError(f"{op!r} is not a valid operation", f"{branch}[{number}]")
-        if type(op.key) is not bytes or len(op.key) > KEY_LIMIT_BYTES:
-            _bytes(op.key, f"{branch}[{number}].key", KEY_LIMIT_BYTES)
-    return packed
+            raise EncodeError(f"{op!r} is not a valid operation", f"{name}[{len(packed)}]")
+        key = op.key
+        if type(key) is not bytes or len(key) > KEY_LIMIT_BYTES:
+            _bytes(key, f"{name}[{len(packed)}].key", KEY_LIMIT_BYTES)
+        packed.append(fields)
+    return tuple(packed)
 
 
 def _pack_open(command: OpenSession) -> bytes:
@@ -341,11 +339,20 @@ def _bytes(value: object, path: str, limit_bytes: int) -> None:
 
 def _require_size(what: str, size_bytes: int, limit_bytes: int) -> None:
     if size_bytes > limit_bytes:
-        raise TooLarge(
-            f"{what} has {size_bytes} bytes, the limit is {limit_bytes}",
-            size_bytes=size_bytes,
-            limit_bytes=limit_bytes,
-        )
+        raise _too_large(what, size_bytes, limit_bytes)
+
+
+def _too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:
+    return TooLarge(
+        f"{what} has {size_bytes} bytes, the limit is {limit_bytes}",
+        size_bytes=size_bytes,
+        limit_bytes=limit_bytes,
+    )
+
+
+def _too_many(txn: Txn) -> TooLarge:
+    count, name = max(zip(map(len, txn), ("if_", "then", "else_"), strict=True))
+    return TooLarge(f"{name} has {count} parts, the limit is {OPS_LIMIT}. Split the transaction")
 
 
 # Decoding
@@ -359,50 +366,45 @@ def _unpack_request(raw: tuple[Any, ...]) -> Request:
         raise ValueError("session, sequence or acked_below out of range")
     if type(if_) is not tuple or type(then) is not tuple or type(else_) is not tuple:
         raise ValueError("the parts of a transaction must be arrays")
-    txn = Txn(
-        tuple([_unpack_compare(item) for item in if_]) if if_ else (),
-        tuple([_unpack_op(item) for item in then]) if then else (),
-        tuple([_unpack_op(item) for item in else_]) if else_ else (),
-    )
-    return Request(session, sequence, acked_below, txn)
+    _check_compares(if_)
+    _check_operations(then + else_)
+    return Request(session, sequence, acked_below, (if_, then, else_))
 
 
-def _unpack_compare(raw: object) -> Compare:
-    if type(raw) is not tuple:
-        raise ValueError("a compare must be an array")
-    key, target, relation, value = raw
-    if type(key) is not bytes or type(target) is not int or type(relation) is not int:
-        raise ValueError("a compare must be [key, target, relation, value]")
-    if not (0 <= target <= _SESSION and 0 <= relation < 4):
-        raise ValueError("unknown target or relation of a compare")
-    if type(value) is not (bytes if target == _VALUE else int):
-        raise ValueError("a compare's value has the wrong type")
-    if type(value) is int and not -_INTEGER_END <= value < _INTEGER_END:
-        raise ValueError("a compare's value is out of range")
-    if target == _SESSION and (key or relation or _checked_integer(value) < 0):
-        raise ValueError("a compare of a session must have neither key nor relation")
-    return Compare(key, _TARGETS[target], _RELATIONS[relation], value)
+def _check_compares(compares: tuple[Any, ...]) -> None:
+    for compare in compares:
+        if type(compare) is not tuple:
+            raise ValueError("a compare must be an array")
+        key, target, relation, value = compare
+        if type(key) is not bytes or type(target) is not int or type(relation) is not int:
+            raise ValueError("a compare must be [key, target, relation, value]")
+        if not (CREATE <= target <= SESSION and EQUAL <= relation <= GREATER):
+            raise ValueError("unknown target or relation of a compare")
+        if target == VALUE:
+            if type(value) is not bytes:
+                raise ValueError("a value must be compared with bytes")
+        elif type(value) is not int or value >= _INTEGER_END:  # msgpack has none below `_INTEGER_START`
+            raise ValueError("a revision, version or session must be compared with a 64-bit integer")
+        elif target == SESSION and (key or relation or value < 0):
+            raise ValueError("a compare of a session must have its id, and neither key nor relation")
 
 
-def _unpack_op(raw: object) -> Op:
-    if type(raw) is not tuple or not raw or type(raw[0]) is not int:
-        raise ValueError("an operation must be an array that begins with its kind")
-    kind = raw[0]
-    if kind == _PUT:
-        _, key, value, session = raw
-        if type(key) is not bytes or type(value) is not bytes or type(session) is not int:
-            raise ValueError("a put must be [kind, key, value, session]")
-        if not NO_SESSION <= session < _INTEGER_END:
-            raise ValueError("session out of range")
-        return Put(key, value, session)
-    _, key = raw
-    if type(key) is not bytes:
-        raise ValueError("a key must be bytes")
-    if kind == _DELETE:
-        return Delete(key)
-    if kind == _GET:
-        return Get(key)
-    raise ValueError(f"unknown kind of operation {kind}")
+def _check_operations(ops: tuple[Any, ...]) -> None:
+    for op in ops:
+        if type(op) is not tuple or not op or type(op[0]) is not int:
+            raise ValueError("an operation must be an array that begins with its kind")
+        if op[0] == PUT:
+            _, key, value, session = op
+            if type(key) is not bytes or type(value) is not bytes or type(session) is not int:
+                raise ValueError("a put must be [kind, key, value, session]")
+            if not NO_SESSION <= session < _INTEGER_END:
+                raise ValueError("session out of range")
+        else:
+            kind, key = op
+            if not DELETE <= kind <= GET:
+                raise ValueError(f"unknown kind of operation {kind}")
+            if type(key) is not bytes:
+                raise ValueError("a key must be bytes")
 
 
 def _unpack_open(raw: tuple[Any, ...]) -> OpenSession:

@@ -8,7 +8,7 @@ step. The owner then removes them one by one, and calls `unhide` when none is le
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice, takewhile
 from types import MappingProxyType
 
@@ -81,10 +81,12 @@ class SortedKeys:
 class KeySpace:
     """Keys and their values, with ranges by prefix."""
 
-    __slots__ = ("_hidden", "_hidden_keys", "_items", "_order")
+    __slots__ = ("_hidden", "_hidden_keys", "_items", "_order", "stored")
 
     def __init__(self, items: Iterable[KeyValue] = ()) -> None:
         self._items: dict[bytes, KeyValue] = {}
+        self.stored: Callable[[bytes], KeyValue | None] = self._items.get
+        """Like `get`, but faster, and it also finds hidden keys."""
         self._order = SortedKeys()
         self._hidden: frozenset[int] = frozenset()  # sessions that have ended and still have keys in _items
         self._hidden_keys = 0  # the number of these keys
@@ -159,7 +161,7 @@ class KeySpace:
         """An independent copy with the same items. It copies only pointers: some milliseconds for a million keys."""
         twin = KeySpace()
         twin._items, twin._hidden, twin._hidden_keys = self._items.copy(), self._hidden, self._hidden_keys
-        twin._order = self._order.copy()
+        twin._order, twin.stored = self._order.copy(), twin._items.get
         return twin
 
 

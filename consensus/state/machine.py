@@ -27,36 +27,44 @@ calls of `sweep`, in order. Their events carry the revision of that entry. While
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import IntEnum
 from heapq import merge
 from itertools import islice
 
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, SessionLost, StoreError
-from quorate.consensus.store import (
-    NO_SESSION,
-    Compare,
-    Delete,
-    Event,
-    KeyValue,
-    Op,
-    Put,
-    SessionInfo,
-    TxnResult,
-)
+from quorate.consensus.store import NO_SESSION, Event, KeyValue, SessionInfo, TxnResult
 from quorate.core import TooLarge, record
 
 from . import commands
-from .commands import CloseSession, Command, OpenSession, ProlongSession, Request
+from .commands import (
+    CREATE,
+    DELETE,
+    EQUAL,
+    LESS,
+    MOD,
+    PUT,
+    SESSION,
+    UNEQUAL,
+    VALUE,
+    Branch,
+    CloseSession,
+    Command,
+    Compares,
+    OpenSession,
+    ProlongSession,
+    Request,
+)
 from .keyspace import KeySpace, SortedKeys
-from .session_state import Remembered, SessionState
+from .session_state import SessionState
 from .snapshot import StateSnapshot, read_snapshot
 
 # An open beyond these is refused. All replicas must agree on them.
 HOLDER_SESSIONS_LIMIT = 1000
 ALL_SESSIONS_LIMIT = 100_000
 SWEEP_KEYS = 500  # keys of ended sessions removed in one step: about a millisecond
+EXPECTED_BYTES = 1 << 20  # of the commands whose decoded form is kept until they are applied
 
 
 class Status(IntEnum):
@@ -122,7 +130,7 @@ def error_of(outcome: Outcome, *, sent_once: bool) -> StoreError | TooLarge | No
 
 
 class StoreMachine:
-    """Keys, sessions and applied requests, as of one log entry."""
+    """Keys, sessions and applied requests, as of one log entry. Only the machine assigns its attributes."""
 
     def __init__(self) -> None:
         self._keys = KeySpace()
@@ -131,32 +139,23 @@ class StoreMachine:
         self._held = Counter[str]()  # how many sessions each holder has
         # The sessions of each holder and data directory, sorted. All of them are of the same start.
         self._by_directory: dict[tuple[str, bytes], dict[int, None]] = {}
-        self._revision = 0
-        self._applied_index = 0
+        self.revision = 0
+        """The revision of the last change."""
+        self.applied_index = 0
+        """Index of the last entry applied."""
+        self.sweeping = False
+        """Whether keys of sessions that the last entry ended may still have to be removed. If so, call `sweep`."""
         # Keys of ended sessions that still have to be removed, in order.
-        self._orphans: Iterator[bytes] | None = None
+        self._orphans: Iterator[bytes] = iter(())
+        self._expected: dict[bytes, Command] = {}  # a cache, and no part of the state
+        self._expected_bytes = 0
 
     # Reading
 
     @property
-    def revision(self) -> int:
-        """The revision of the last change."""
-        return self._revision
-
-    @property
-    def applied_index(self) -> int:
-        """Index of the last entry applied."""
-        return self._applied_index
-
-    @property
     def settled_index(self) -> int:
         """All changes up to this entry were returned as events. It is `applied_index`, or one less while `sweeping`."""
-        return self._applied_index - self.sweeping
-
-    @property
-    def sweeping(self) -> bool:
-        """Whether keys of sessions that the last entry ended may still have to be removed. If so, call `sweep`."""
-        return self._orphans is not None
+        return self.applied_index - self.sweeping
 
     def __len__(self) -> int:
         """The number of keys."""
@@ -188,21 +187,32 @@ class StoreMachine:
 
     # Applying
 
-    def apply(self, index: int, command: bytes, decoded: Command | None = None) -> Outcome:
+    def expect(self, command: bytes, decoded: Command) -> None:
+        """Keep the decoded form of a command that will probably be applied soon, so that it is not decoded again."""
+        if self._expected_bytes > EXPECTED_BYTES:  # some may never be committed
+            self._expected, self._expected_bytes = {}, 0
+        if command not in self._expected and len(command) <= EXPECTED_BYTES:
+            self._expected[command] = decoded
+            self._expected_bytes += len(command)
+
+    def apply(self, index: int, command: bytes) -> Outcome:
         """Apply the log entry at `index`. Indexes increase, but may leave out entries of other kinds.
 
-        `decoded` is the decoded `command`, if the caller has it. Must not be called while `sweeping`.
+        Must not be called while `sweeping`.
         """
-        assert self._orphans is None, f"entry {index} before the keys of ended sessions were removed"
-        assert index > self._applied_index, f"entry {index} after entry {self._applied_index}"
-        self._applied_index = index
+        assert not self.sweeping, f"entry {index} before the keys of ended sessions were removed"
+        assert index > self.applied_index, f"entry {index} after entry {self.applied_index}"
+        self.applied_index = index
         if not command:
-            return Outcome(Status.EMPTY, self._revision)
-        if decoded is None:
+            return Outcome(Status.EMPTY, self.revision)
+        decoded = self._expected.pop(command, None) if self._expected else None
+        if decoded is not None:
+            self._expected_bytes -= len(command)
+        else:
             try:
                 decoded = commands.decode(command)
             except ValueError as error:
-                return Outcome(Status.REJECTED, self._revision, detail=str(error))
+                return Outcome(Status.REJECTED, self.revision, detail=str(error))
         if isinstance(decoded, Request):
             return self._request(decoded)
         if isinstance(decoded, OpenSession):
@@ -224,121 +234,134 @@ class StoreMachine:
         client = self._sessions.get(request.session)
         if client is None:
             detail = f"session {request.session}, which made the request, has ended"
-            return Outcome(Status.CLIENT_GONE, self._revision, session=request.session, detail=detail)
+            return Outcome(Status.CLIENT_GONE, self.revision, session=request.session, detail=detail)
         sequence = request.sequence
         client.acknowledge(request.acked_below)
         if sequence < client.floor:
             return Outcome(
-                Status.STALE, self._revision, detail=f"the client has already acknowledged request {sequence}"
+                Status.STALE, self.revision, detail=f"the client has already acknowledged request {sequence}"
             )
         known = client.remembered.get(sequence)
+        if isinstance(known, TxnResult):
+            return Outcome(Status.DONE, self.revision, known, replayed=True)
         if known is not None:
-            return self._answer(known, (), replayed=True)
-        if not client.has_room_for(sequence):
+            return Outcome(Status.SESSION_LOST, self.revision, session=known, replayed=True)
+        most_requests, most_bytes = client.limits
+        if sequence - client.floor >= most_requests or client.remembered_bytes >= most_bytes:
             detail = f"session {request.session} has too many unacknowledged requests"
-            return Outcome(Status.OVERLOADED, self._revision, detail=detail)
-        txn = request.txn
-        succeeded = all(map(self._holds, txn.if_))
-        branch = txn.then if succeeded else txn.else_
-        size_bytes = self._result_bytes(branch)
-        if size_bytes > client.limits.size_bytes:
-            detail = f"the results have {size_bytes} bytes, and the limit is {client.limits.size_bytes}"
-            return Outcome(Status.TOO_LARGE, self._revision, detail=detail)
-        events: list[Event] = []
-        result = self._transact(succeeded, branch, events)
-        client.remember(sequence, result)
-        return self._answer(result, tuple(events), replayed=False)
+            return Outcome(Status.OVERLOADED, self.revision, detail=detail)
+        if_, then, else_ = request.txn
+        succeeded = self._hold(if_)
+        branch = then if succeeded else else_
+        size_bytes, ended = self._examine(branch)
+        if size_bytes > most_bytes:
+            detail = f"the results have {size_bytes} bytes, and the limit is {most_bytes}"
+            return Outcome(Status.TOO_LARGE, self.revision, detail=detail)
+        if ended != NO_SESSION:
+            client.remember(sequence, ended, 0)
+            return Outcome(Status.SESSION_LOST, self.revision, session=ended)
+        results, events = self._perform(branch)
+        result = TxnResult(succeeded, self.revision, results)
+        client.remember(sequence, result, size_bytes)
+        return Outcome(Status.DONE, self.revision, result, events)
 
-    def _answer(self, result: Remembered, events: tuple[Event, ...], *, replayed: bool) -> Outcome:
-        if isinstance(result, TxnResult):
-            return Outcome(Status.DONE, self._revision, result, events, replayed=replayed)
-        return Outcome(Status.SESSION_LOST, self._revision, session=result, replayed=replayed)
+    # No key is hidden while an entry is applied, so the steps of a transaction may use `KeySpace.stored`.
 
-    def _result_bytes(self, branch: Sequence[Op]) -> int:
-        """The size of the results of these operations. A few bytes of request may read the largest values many times."""
-        total = 0
+    def _hold(self, compares: Compares) -> bool:
+        """Whether all of these compares hold."""
+        stored = self._keys.stored
+        actual: int | bytes
+        for key, target, relation, value in compares:
+            if target == SESSION:
+                if value not in self._sessions:
+                    return False
+                continue
+            item = stored(key)
+            if item is None:
+                if target == VALUE:
+                    return False
+                actual = 0
+            elif target == MOD:
+                actual = item.mod_revision
+            elif target == CREATE:
+                actual = item.create_revision
+            else:
+                actual = item.value if target == VALUE else item.version
+            if relation == EQUAL:
+                holds = actual == value
+            elif relation == UNEQUAL:
+                holds = actual != value
+            else:
+                holds = actual < value if relation == LESS else actual > value
+            if not holds:
+                return False
+        return True
+
+    def _examine(self, branch: Branch) -> tuple[int, int]:
+        """Find what may refuse a branch, before anything is changed.
+
+        Returns the size of its results, and the first ended session that a put names, or `NO_SESSION`. A few bytes of
+        request may read the largest values many times.
+        """
+        total, ended = 0, NO_SESSION
         sizes: dict[bytes, int] = {}  # of the keys, as earlier operations leave them
         for op in branch:
-            if isinstance(op, Put):
-                size_bytes = len(op.key) + len(op.value)
-            elif op.key in sizes:
-                size_bytes = sizes[op.key]
+            if op[0] == PUT:
+                _, key, value, session = op
+                sizes[key] = size_bytes = len(key) + len(value)
+                if session and not ended and session not in self._sessions:
+                    ended = session
             else:
-                item = self._keys.get(op.key)
-                size_bytes = len(item.key) + len(item.value) if item is not None else 0
+                kind, key = op
+                if key in sizes:
+                    size_bytes = sizes[key]
+                else:
+                    item = self._keys.stored(key)
+                    size_bytes = 0 if item is None else len(key) + len(item.value)
+                if kind == DELETE:
+                    sizes[key] = 0
             total += size_bytes
-            sizes[op.key] = 0 if isinstance(op, Delete) else size_bytes
-        return total
+        return total, ended
 
-    def _transact(self, succeeded: bool, branch: Sequence[Op], events: list[Event]) -> Remembered:
-        """Apply a branch of a transaction. If a put names a session that has ended, do nothing and return its id."""
-        for op in branch:  # the only thing that can fail, checked before anything is changed
-            if isinstance(op, Put) and op.session != NO_SESSION and op.session not in self._sessions:
-                return op.session
-        revision = self._revision + 1
-        results = tuple([self._do(op, revision, events) for op in branch])
+    def _perform(self, branch: Branch) -> tuple[tuple[KeyValue | None, ...], tuple[Event, ...]]:
+        """Carry out a branch, at the next revision if it changes a key. Returns its results and its events."""
+        keys, sessions, revision = self._keys, self._sessions, self.revision + 1
+        stored = keys.stored
+        results: list[KeyValue | None] = []
+        events: list[Event] = []
+        for op in branch:
+            before = stored(op[1])
+            if op[0] == PUT:
+                _, key, value, session = op
+                if before is None:
+                    now, owner = KeyValue(key, value, revision, revision, 1, session), NO_SESSION
+                else:
+                    key, owner = before.key, before.session  # all versions share the bytes of the key
+                    now = KeyValue(key, value, before.create_revision, revision, before.version + 1, session)
+                if owner != session:
+                    if owner:
+                        sessions[owner].keys.remove(key)
+                    if session:
+                        sessions[session].keys.add(key)
+                keys.put(now)
+                events.append(Event(key, revision, now, before))
+                results.append(now)
+                continue
+            if before is not None and op[0] == DELETE:
+                if before.session:
+                    sessions[before.session].keys.remove(before.key)
+                keys.remove(before.key)
+                events.append(Event(before.key, revision, None, before))
+            results.append(before)
         if events:
-            self._revision = revision
-        return TxnResult(succeeded, self._revision, results)
-
-    def _holds(self, compare: Compare) -> bool:
-        target, value = compare.target, compare.value
-        if target == "session":
-            return value in self._sessions
-        item = self._keys.get(compare.key)
-        actual: int | bytes
-        if target == "value":
-            if item is None:
-                return False
-            actual = item.value
-        elif item is None:
-            actual = 0
-        elif target == "version":
-            actual = item.version
-        elif target == "create":
-            actual = item.create_revision
-        else:
-            actual = item.mod_revision
-        op = compare.op
-        if op == "==":
-            return actual == value
-        if op == "!=":
-            return actual != value
-        if op == "<":
-            return actual < value  # type: ignore[operator]  # decode made sure that both are of one type
-        return actual > value  # type: ignore[operator]
-
-    def _do(self, op: Op, revision: int, events: list[Event]) -> KeyValue | None:
-        key = op.key
-        before = self._keys.get(key)
-        if isinstance(op, Put):
-            session = op.session
-            if before is None:
-                now = KeyValue(key, op.value, revision, revision, 1, session)
-            else:
-                now = KeyValue(key, op.value, before.create_revision, revision, before.version + 1, session)
-                if before.session != session and before.session != NO_SESSION:
-                    self._sessions[before.session].keys.remove(key)
-            if session != NO_SESSION and (before is None or before.session != session):
-                self._sessions[session].keys.add(key)
-            self._keys.put(now)
-            events.append(Event(key, revision, now, before))
-            return now
-        if isinstance(op, Delete) and before is not None:
-            self._remove(before, revision, events)
-        return before
-
-    def _remove(self, item: KeyValue, revision: int, events: list[Event]) -> None:
-        if item.session != NO_SESSION:
-            self._sessions[item.session].keys.remove(item.key)
-        self._keys.remove(item.key)
-        events.append(Event(item.key, revision, None, item))
+            self.revision = revision
+        return tuple(results), tuple(events)
 
     def _open(self, command: OpenSession) -> Outcome:
         known = self._by_nonce.get((command.holder, command.nonce))
         if known is not None:
             opened = self._sessions[known].info
-            return Outcome(Status.DONE, self._revision, session=known, opened=opened, replayed=True)
+            return Outcome(Status.DONE, self.revision, session=known, opened=opened, replayed=True)
         ended: list[int] = []
         earlier = self._by_directory.get((command.holder, command.dir_id)) if command.dir_id else None
         if earlier:
@@ -346,21 +369,21 @@ class StoreMachine:
             creation = self._sessions[session].info.creation
             if creation > command.creation:
                 detail = f"a later start of {command.holder} ({creation}) already has a session"
-                return Outcome(Status.SUPERSEDED, self._revision, session=session, detail=detail)
+                return Outcome(Status.SUPERSEDED, self.revision, session=session, detail=detail)
             if creation < command.creation:
                 ended = list(earlier)
         held, count = self._held[command.holder], len(self._sessions)
         if not ended and (held >= HOLDER_SESSIONS_LIMIT or count >= ALL_SESSIONS_LIMIT):
             detail = f"too many sessions: {command.holder} has {held}, and all nodes have {count}"
-            return Outcome(Status.OVERLOADED, self._revision, detail=detail)
-        self._revision += 1
+            return Outcome(Status.OVERLOADED, self.revision, detail=detail)
+        self.revision += 1
         events: list[Event] = []
         orphan_count = self._close(ended, events)
-        opened = SessionInfo(self._revision, command.holder, command.creation, command.ttl_s)
+        opened = SessionInfo(self.revision, command.holder, command.creation, command.ttl_s)
         self._admit(SessionState(opened, command.nonce, command.dir_id, command.limits))
         return Outcome(
             Status.DONE,
-            self._revision,
+            self.revision,
             None,
             tuple(events),
             session=opened.id,
@@ -372,21 +395,21 @@ class StoreMachine:
     def _prolong(self, command: ProlongSession) -> Outcome:
         state = self._sessions.get(command.session)
         if state is None:
-            return Outcome(Status.DONE, self._revision)
+            return Outcome(Status.DONE, self.revision)
         if state.info.ttl_s < command.ttl_s:
-            self._revision += 1
+            self.revision += 1
             state.info = replace(state.info, ttl_s=command.ttl_s)
-        return Outcome(Status.DONE, self._revision, session=state.info.id, opened=state.info)
+        return Outcome(Status.DONE, self.revision, session=state.info.id, opened=state.info)
 
     def _end(self, sessions: Iterable[int]) -> Outcome:
         ended = sorted({session for session in sessions if session in self._sessions})
         events: list[Event] = []
         orphan_count = 0
         if ended:
-            self._revision += 1
+            self.revision += 1
             orphan_count = self._close(ended, events)
         return Outcome(
-            Status.DONE, self._revision, None, tuple(events), closed=tuple(ended), orphan_count=orphan_count
+            Status.DONE, self.revision, None, tuple(events), closed=tuple(ended), orphan_count=orphan_count
         )
 
     def _close(self, sessions: list[int], events: list[Event]) -> int:
@@ -406,21 +429,21 @@ class StoreMachine:
             orphans.append(state.keys)
         count = sum(map(len, orphans))
         self._keys.hide(sessions, count)
-        self._orphans = merge(*orphans)
+        self._orphans, self.sweeping = merge(*orphans), True
         events.extend(self.sweep(SWEEP_KEYS))
         return count
 
     def sweep(self, most: int) -> list[Event]:
         """Remove up to `most` more keys of the sessions that the last entry ended. Returns the events, in order."""
         events: list[Event] = []
-        if self._orphans is None:
+        if not self.sweeping:
             return events
         for key in islice(self._orphans, most):
             before = self._keys.remove(key)
             assert before is not None, f"{key!r} belongs to a session and does not exist"
-            events.append(Event(key, self._revision, None, before))
+            events.append(Event(key, self.revision, None, before))
         if len(events) < most:
-            self._orphans = None
+            self._orphans, self.sweeping = iter(()), False
             self._keys.unhide()
         return events
 
@@ -438,9 +461,7 @@ class StoreMachine:
         It copies only pointers to the keys: 2 ms for 100,000 of them. Equal states have equal snapshots, byte for byte,
         on every replica.
         """
-        return StateSnapshot.of(
-            self._applied_index, self._revision, self._sessions.values(), self._keys.copy()
-        )
+        return StateSnapshot.of(self.applied_index, self.revision, self._sessions.values(), self._keys.copy())
 
     def snapshot(self) -> bytes:
         """The whole state at this entry, encoded. `capture().chunks()` returns the same bytes in pieces."""
@@ -448,8 +469,8 @@ class StoreMachine:
 
     def skip_revisions(self, revision: int) -> None:
         """Let later changes have revisions above this one. All copies must do this after the same entry."""
-        assert revision >= self._revision, f"revision {revision} after {self._revision}"
-        self._revision = revision
+        assert revision >= self.revision, f"revision {revision} after {self.revision}"
+        self.revision = revision
 
     def restore(self, data: bytes) -> None:
         """Replace this state with the one that `snapshot` has encoded in `data`.
@@ -478,15 +499,15 @@ class StoreMachine:
         self._by_directory = {}
         for state in content.sessions:
             self._admit(state)
-        self._orphans = None
-        self._revision = content.revision
-        self._applied_index = content.applied_index
+        self._orphans, self.sweeping = iter(()), False
+        self.revision = content.revision
+        self.applied_index = content.applied_index
 
     def check(self) -> None:
         """Assert the invariants that are visible in a state. For tests and simulations, because it reads every key."""
         assert list(self._sessions) == sorted(self._sessions)
         for session, state in self._sessions.items():
-            assert NO_SESSION < session <= self._revision
+            assert NO_SESSION < session <= self.revision
             assert self._by_nonce[(state.info.holder, state.nonce)] == session
             owned = {item.key for item in self._keys.view().values() if item.session == session}
             assert sorted(owned) == list(state.keys), f"session {session}: {list(state.keys)}, not {owned}"
@@ -500,6 +521,6 @@ class StoreMachine:
         previous = None
         for item in self._keys.range(b""):
             assert previous is None or previous < item.key
-            assert 0 < item.create_revision <= item.mod_revision <= self._revision and item.version >= 1
+            assert 0 < item.create_revision <= item.mod_revision <= self.revision and item.version >= 1
             assert item.session == NO_SESSION or item.session in self._sessions
             previous = item.key

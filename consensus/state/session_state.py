@@ -25,6 +25,7 @@ class SessionState:
     limits: RequestLimits
     floor: int = 0  # the results of all lower sequences were acknowledged and dropped
     remembered: dict[int, Remembered] = field(default_factory=dict)  # by sequence, in order of arrival
+    weights: dict[int, int] = field(default_factory=dict)  # the `weight_bytes` of each of them
     remembered_bytes: int = 0
     keys: SortedKeys = field(default_factory=SortedKeys)
 
@@ -37,23 +38,21 @@ class SessionState:
         if below - floor > len(self.remembered):  # `below` comes from the client, and may be huge
             passed = [sequence for sequence in self.remembered if sequence < below]
         for sequence in passed:
-            result = self.remembered.pop(sequence, None)
-            if result is not None:
-                self.remembered_bytes -= weight_bytes(result)
+            if self.remembered.pop(sequence, None) is not None:
+                self.remembered_bytes -= self.weights.pop(sequence)
         self.floor = below
 
-    def has_room_for(self, sequence: int) -> bool:
-        """Whether one more result, that of this sequence, may be remembered."""
-        return sequence - self.floor < self.limits.requests and self.remembered_bytes < self.limits.size_bytes
-
-    def remember(self, sequence: int, result: Remembered) -> None:
+    def remember(self, sequence: int, result: Remembered, size_bytes: int) -> None:
+        """Keep a result until it is acknowledged. `size_bytes` must be its `weight_bytes`."""
         self.remembered[sequence] = result
-        self.remembered_bytes += weight_bytes(result)
+        self.weights[sequence] = size_bytes
+        self.remembered_bytes += size_bytes
 
     def check(self) -> None:
         """Assert the invariants between the fields."""
         assert all(self.floor <= sequence < self.floor + self.limits.requests for sequence in self.remembered)
-        assert self.remembered_bytes == sum(map(weight_bytes, self.remembered.values()))
+        assert self.weights == {sequence: weight_bytes(one) for sequence, one in self.remembered.items()}
+        assert self.remembered_bytes == sum(self.weights.values())
 
 
 def weight_bytes(result: Remembered) -> int:

@@ -17,7 +17,7 @@ from quorate.core import DecodeError, pack, unpack
 
 from .commands import pack_limits, unpack_limits
 from .keyspace import KeySpace
-from .session_state import Remembered, SessionState
+from .session_state import Remembered, SessionState, weight_bytes
 
 MAGIC = "quorate-store"
 FORMAT = 1
@@ -40,7 +40,10 @@ class StateSnapshot:
         cls, applied_index: int, revision: int, sessions: Iterable[SessionState], keys: KeySpace
     ) -> "StateSnapshot":
         """Capture a state. `keys` must belong to the snapshot alone from now on."""
-        frozen = [replace(state, remembered=state.remembered.copy()) for state in sessions]
+        frozen = [
+            replace(state, remembered=state.remembered.copy(), weights=state.weights.copy())
+            for state in sessions
+        ]
         header = _record((MAGIC, FORMAT, applied_index, revision, len(frozen), len(keys)))
         return cls(header, frozen, keys)
 
@@ -184,10 +187,11 @@ def _unpack_session(raw: Any) -> SessionState:
     info = SessionInfo(_integer(session), holder, _integer(creation), ttl_s)
     state = SessionState(info, nonce, dir_id, unpack_limits(limits), _integer(floor))
     previous = state.floor - 1
-    for sequence, result in remembered:
+    for sequence, packed in remembered:
         if _integer(sequence) <= previous:
             raise ValueError("remembered requests are out of order")
-        state.remember(sequence, _unpack_result(result))
+        result = _unpack_result(packed)
+        state.remember(sequence, result, weight_bytes(result))
         previous = sequence
     return state
 

@@ -16,25 +16,8 @@ MEMBERS_LIMIT = 64 * 1024  # 4096 Raft entries, each with its own term, need 16,
 A = TypeVar("A", list[Any], tuple[Any, ...])
 
 
-class _Packers:
-    """A pool of msgpack packers, because creating one costs more than packing a small value.
-
-    Only one call at a time uses a packer, even with threads and finalizers.
-    """
-
-    def __init__(self) -> None:
-        self._free: list[Any] = []
-
-    def pack(self, value: object) -> bytes:
-        packer = self._free.pop() if self._free else msgpack.Packer(buf_size=_BUFFER_BYTES)
-        data: bytes = packer.pack(value)  # a packer that raised is discarded
-        # A packer's buffer grows to the size of its data and stays that large.
-        if len(data) <= _BUFFER_BYTES and len(self._free) < _KEPT_PACKERS:
-            self._free.append(packer)
-        return data
-
-
-_raw = _Packers()
+# Creating a packer costs more than packing a small value. Only one call at a time uses one, even with threads and finalizers.
+_free_packers: list[Any] = []
 
 
 def pack(value: object) -> bytes:
@@ -43,9 +26,17 @@ def pack(value: object) -> bytes:
     Raises `EncodeError` for types that msgpack does not support, and for values that are nested too deeply.
     """
     try:
-        return _raw.pack(value)
+        packer = _free_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(buf_size=_BUFFER_BYTES)
+    try:
+        data: bytes = packer.pack(value)  # a packer that raised is discarded
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise EncodeError(f"the value cannot be encoded: {error}") from error
+    # A packer's buffer grows to the size of its data and stays that large.
+    if len(data) <= _BUFFER_BYTES and len(_free_packers) < _KEPT_PACKERS:
+        _free_packers.append(packer)
+    return data
 
 
 def unpack(

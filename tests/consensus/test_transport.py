@@ -57,7 +57,7 @@ def test_the_longest_messages_between_stores_can_be_read() -> None:
     append = AppendRequest(count, 1, 0, 0, 0, entries)
     assert decode(unseal(seal(encode(append)))) == append
     sessions = tuple(range(protocol.SESSIONS_LIMIT))
-    transaction = commands.Txn((), (Delete(b"k"),))
+    transaction = commands.pack_txn((), (Delete(b"k"),))
     request = commands.encode(commands.Request(1, 1, 1, transaction))
     joined = [protocol.Propose(1, request)] * (JOINED_BYTES // len(request))
     for message in (

@@ -6,14 +6,13 @@ says, and nothing else.
 
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
 from crc32c import crc32c
 
-from quorate.consensus import Delete, Event, KeyValue, Op, Put, SessionInfo
+from quorate.consensus import Event, KeyValue, SessionInfo
 from quorate.consensus.engines.client import store_client
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import Confirmed, Gone, Keepalive, Renew
@@ -27,6 +26,7 @@ from quorate.consensus.raft.leader import Leader
 from quorate.consensus.raft.membership import committed_index
 from quorate.consensus.raft.types import EntryBatch, HardState, Snapshot
 from quorate.consensus.sessions import HolderSession, LeaderSessions, _Lease
+from quorate.consensus.state.commands import Branch
 from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.state.session_state import Remembered, SessionState
@@ -147,7 +147,7 @@ def torn_record_accepted() -> Planted:
 def retried_request_applied_twice() -> Planted:
     """What was done is not remembered, so a second copy of a request is done again."""
 
-    def remember(self: SessionState, sequence: int, result: Remembered) -> None:
+    def remember(self: SessionState, sequence: int, result: Remembered, size_bytes: int) -> None:
         return
 
     return patch.object(SessionState, "remember", remember)
@@ -177,21 +177,22 @@ def snapshot_forgets_session() -> Planted:
 
 def fence_repeats() -> Planted:
     """A key that is created again after its removal continues where it ended, with the same fence."""
-    apply_op = StoreMachine._do
+    perform = StoreMachine._perform
     removed: WeakKeyDictionary[StoreMachine, dict[bytes, int]] = WeakKeyDictionary()
 
-    def continued(self: StoreMachine, op: Op, revision: int, events: list[Event]) -> KeyValue | None:
-        result = apply_op(self, op, revision, events)
+    def continued(
+        self: StoreMachine, branch: Branch
+    ) -> tuple[tuple[KeyValue | None, ...], tuple[Event, ...]]:
+        results, events = perform(self, branch)
         fences = removed.setdefault(self, {})
-        if isinstance(op, Delete) and result is not None:
-            fences[op.key] = result.create_revision
-        elif isinstance(op, Put) and result is not None and op.key in fences:
-            result = replace(result, create_revision=fences.pop(op.key))
-            self._keys.put(result)
-            events[-1] = replace(events[-1], now=result)
-        return result
+        for event in events:
+            if event.now is None and event.before is not None:
+                fences[event.key] = event.before.create_revision
+            elif event.key in fences:  # the result, the event and the store share this object
+                object.__setattr__(event.now, "create_revision", fences.pop(event.key))
+        return results, events
 
-    return patch.object(StoreMachine, "_do", continued)
+    return patch.object(StoreMachine, "_perform", continued)
 
 
 def watch_misses_a_snapshot() -> Planted:

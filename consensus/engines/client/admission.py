@@ -63,6 +63,8 @@ class RequestWindow:
         self.session = session
         self.floor = 1
         """All requests below it were answered or given up, and their results are no longer needed."""
+        self.under_way = 0
+        """How many requests have begun and not ended."""
         self._sizes: deque[int] = deque()  # of the requests from `floor` on
         self._size_bytes = 0
         self._ended: set[int] = set()
@@ -71,12 +73,9 @@ class RequestWindow:
         """Whether one more request may begin."""
         return len(self._sizes) < WINDOW and self._size_bytes < WINDOW_BYTES
 
-    def under_way(self) -> int:
-        """How many requests have begun and not ended."""
-        return len(self._sizes) - len(self._ended)
-
     def begin(self, size_bytes: int) -> int:
         """Begin a request. Returns its number."""
+        self.under_way += 1
         self._sizes.append(size_bytes)
         self._size_bytes += size_bytes
         return self.floor + len(self._sizes) - 1
@@ -89,6 +88,7 @@ class RequestWindow:
 
     def end(self, sequence: int) -> None:
         """End a request, because no caller waits for it any more. Must be called once."""
+        self.under_way -= 1
         self._ended.add(sequence)
         while self.floor in self._ended:
             self._ended.remove(self.floor)
@@ -154,16 +154,17 @@ class Admission:
     def answered(self, requests: RequestWindow) -> None:
         """One of these requests has its result, but has not been released yet."""
         self._answered_at = self._clock.monotonic()
-        self.congestion.answered(requests.under_way())
+        self.congestion.answered(requests.under_way)
 
     def look(self, now: float, session_left: float) -> None:
         """See `Congestion.look`."""
-        self.congestion.look(now, session_left, self._requests.under_way())
+        self.congestion.look(now, session_left, self._requests.under_way)
 
     def release(self, requests: RequestWindow, sequence: int) -> None:
         """End a request, whatever its outcome."""
         requests.end(sequence)
-        self.admit()
+        if self._urgent or self._others:
+            self.admit()
 
     def admit(self) -> None:
         """Give waiting callers their turn, if there is a session and room."""
@@ -197,4 +198,4 @@ class Admission:
             return False
         if session != self._requests.session:
             self._requests = RequestWindow(session)
-        return self._requests.under_way() < self.congestion.size and self._requests.room()
+        return self._requests.under_way < self.congestion.size and self._requests.room()

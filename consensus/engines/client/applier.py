@@ -15,13 +15,10 @@ from contextvars import Context
 import crc32c
 
 from quorate.consensus.raft import CONFIGURATION_MARK, Configuration, EntryBatch, Snapshot, SnapshotMeta
-from quorate.consensus.state.commands import Command
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.consensus.store import Event
 from quorate.core import SLICE_S, URGENT, Clock, fair_share, record
 
-EXPECTED_LIMIT = 4096  # decoded commands that are kept until they are applied
-EXPECTED_LIMIT_BYTES = 4096  # size of one of them
 APPLY_SLICE = 500  # entries applied, or keys changed, in one turn of the loop: about five milliseconds
 
 
@@ -58,37 +55,33 @@ class Applier:
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[tuple[int, int, Sequence[bytes]]] = deque()  # first index, term, commands
-        self._expected: dict[bytes, Command] = {}
         self._scheduled = False
         self._stopped = False
 
-    def expect(self, command: bytes, decoded: Command) -> None:
-        """Keep the decoded form of a command that will probably be applied soon."""
-        if len(command) <= EXPECTED_LIMIT_BYTES:
-            if len(self._expected) >= EXPECTED_LIMIT:  # many were never committed
-                self._expected.clear()
-            self._expected[command] = decoded
-
     def take(self, batch: EntryBatch) -> None:
         """Apply these entries in later turns of the loop. They are committed, and next in order."""
-        index, position = batch.first_index, 0
-        for run in batch.runs:
-            self._waiting.append((index, run.term, batch.data[position : position + run.count]))
-            index += run.count
-            position += run.count
+        self._queue(batch)
         self._soon()
+
+    def apply(self, batch: EntryBatch) -> None:
+        """Like `take`, but if no earlier entries wait, the first slice is applied before this returns.
+
+        So a lone entry needs no turn of its own. Call it from a callback of the loop, at most once per turn.
+        """
+        self._queue(batch)
+        if not self._scheduled:
+            Context().run(self._turn, None)
 
     async def finish(self) -> None:
         """Return when nothing is waiting to be applied."""
-        while self._busy():
+        while not self._stopped and (self._waiting or self.machine.sweeping):
             self._slice(APPLY_SLICE, self._clock.monotonic() + URGENT * SLICE_S)
             await asyncio.sleep(0)
 
-    def replace(self, machine: StoreMachine, term: int) -> StoreMachine:
-        """Continue with the state of a snapshot, whose last entry is of this term. Returns the old state."""
+    def replace(self, machine: StoreMachine, term: int) -> None:
+        """Continue with the state of a snapshot, whose last entry is of this term."""
         assert not self._waiting, "entries before the snapshot were left out"
-        before, self.machine, self.term = self.machine, machine, term
-        return before
+        self.machine, self.term = machine, term
 
     def stop(self) -> None:
         """Apply nothing more."""
@@ -104,26 +97,36 @@ class Applier:
         data = b"".join(parts)
         return Snapshot(SnapshotMeta(index, term, configuration, crc32c.crc32c(data), len(data)), data)
 
-    def _busy(self) -> bool:
-        return not self._stopped and (self.machine.sweeping or bool(self._waiting))
+    def _queue(self, batch: EntryBatch) -> None:
+        index, position = batch.first_index, 0
+        for run in batch.runs:
+            self._waiting.append((index, run.term, batch.data[position : position + run.count]))
+            index += run.count
+            position += run.count
 
     def _soon(self) -> None:
-        if not self._scheduled and self._busy():
+        if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._turn, self._clock.monotonic(), context=Context())
 
-    def _turn(self, since: float) -> None:
-        self._scheduled = False
+    def _turn(self, since: float | None) -> None:
+        """Apply for the time of one slice. It is longer if this turn was scheduled long ago, at `since`."""
+        now = self._clock.monotonic()
+        share = 1.0 if since is None else fair_share(now - since, urgency=URGENT)
+        room, ends_at = int(APPLY_SLICE * share), now + URGENT * SLICE_S * share
+        self._scheduled = True  # entries that a callback passes in meanwhile only join those that wait
         try:
-            now = self._clock.monotonic()
-            share = fair_share(now - since, urgency=URGENT)
-            room, ends_at = int(APPLY_SLICE * share), now + URGENT * SLICE_S * share
-            while room > 0 and self._busy() and self._clock.monotonic() <= ends_at:
+            while not self._stopped and (self._waiting or self.machine.sweeping):
+                if room <= 0 or self._clock.monotonic() > ends_at:
+                    break
                 room -= self._slice(room, ends_at)
         except Exception as error:  # noqa: BLE001 -- a machine interrupted in the middle of an entry is unusable
             self._stopped = True
             self._failed(error)
-        self._soon()
+        finally:
+            self._scheduled = False
+        if not self._stopped and (self._waiting or self.machine.sweeping):
+            self._soon()
 
     def _slice(self, most: int, ends_at: float) -> int:
         """Remove keys of an ended session, or else apply the next entries of one term. Returns the number of changes.
@@ -141,7 +144,7 @@ class Applier:
         for command in commands:
             if command[:1] == CONFIGURATION_MARK:
                 command = b""  # for Raft only: no effect on the machine, like a new leader's first entry
-            outcome = machine.apply(index, command, self._expected.pop(command, None))
+            outcome = machine.apply(index, command)
             applied.append(Applied(index, term, command, outcome))
             index += 1
             changes += len(outcome.events) or 1

@@ -144,7 +144,8 @@ class LeaderClient:
     def _end_turn(self) -> None:
         self._scheduled = False
         self._many = len(self._waiting) > self._many
-        self._send_waiting()
+        if self._waiting:
+            self._send_waiting()
 
     def _send_waiting(self) -> None:
         """Send what fits. Refuse what cannot be sent, so that its owner tries again."""
@@ -159,15 +160,17 @@ class LeaderClient:
 
     def _take_joined(self) -> tuple[tuple[Propose, ...], int]:
         """Remove the proposals for one message from those that wait. Returns them, and their size."""
-        some, size_bytes = list[Propose](), 0
+        some: list[Propose] = []
+        size_bytes, room_bytes = 0, min(JOINED_BYTES, ON_WAY_BYTES - (self._sent - self._received))
         for question in self._waiting.values():
             more_bytes = size_bytes + len(question.command)
-            if some and (more_bytes > JOINED_BYTES or not self._fits(more_bytes)):
+            if some and more_bytes > room_bytes:
                 break
             some.append(question)
             size_bytes = more_bytes
         for question in some:
-            self.withdraw(question.id)
+            del self._waiting[question.id]
+        self._waiting_bytes -= size_bytes
         return tuple(some), size_bytes
 
     def _fits(self, size_bytes: int) -> bool:

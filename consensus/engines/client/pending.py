@@ -10,7 +10,7 @@ error.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 
@@ -18,6 +18,7 @@ from quorate.consensus.errors import NoQuorum, OutcomeUnknown, Overloaded, Sessi
 from quorate.consensus.state.machine import Outcome, Status, error_of
 from quorate.core import TooLarge
 
+from .applier import Applied
 from .protocol import Barrier, Confirmed, LeaderRequest, Propose, RefusalReason, Refused
 
 NEVER = float("-inf")
@@ -89,20 +90,24 @@ class PendingWrites:
 
     def drop(self, write: Write) -> None:
         """Stop sending it. Copies that were sent may still be applied."""
-        self._by_command.pop(write.command, None)
-        self._by_id.pop(write.id, None)
+        if self._by_id.pop(write.id, None) is not None:
+            del self._by_command[write.command]
 
-    def applied(self, command: bytes, outcome: Outcome) -> None:
-        """The local replica applied this command, whichever node sent it."""
-        write = self._by_command.get(command)
-        if write is None:
+    def applied(self, entries: Sequence[Applied]) -> None:
+        """The local replica applied these entries, whichever nodes sent them."""
+        pending = self._by_command
+        if not pending:
             return
-        if outcome.status is Status.OVERLOADED and write.copies > 1:
-            write.copies -= 1  # this copy did nothing, another one may succeed
-            return
-        self.drop(write)
-        if not write.done.done():
-            write.done.set_result(outcome)
+        for entry in entries:
+            write = pending.get(entry.command)
+            if write is None:
+                continue
+            if write.copies > 1 and entry.outcome.status is Status.OVERLOADED:
+                write.copies -= 1  # this copy did nothing, another one may succeed
+                continue
+            del pending[write.command], self._by_id[write.id]
+            if not write.done.done():
+                write.done.set_result(entry.outcome)
 
     def error(self, write: Write, outcome: Outcome) -> StoreError | TooLarge | None:
         """The error for the caller of a write with this outcome; None if it was applied.

@@ -7,6 +7,7 @@ again under the name of its node, not even by a later start, so a late response 
 
 import re
 from enum import IntEnum
+from functools import lru_cache
 
 from quorate.consensus.raft import Configuration, NodeId
 from quorate.consensus.raft import Message as RaftMessage
@@ -34,6 +35,7 @@ def voter_id(name: str, dir_id: bytes) -> NodeId:
     return f"{name}/{dir_id.hex()}"
 
 
+@lru_cache(maxsize=1024)
 def name_of(voter: NodeId) -> str:
     """The node's name."""
     return voter.rpartition("/")[0]
@@ -270,12 +272,16 @@ _RENEW, _RENEWED, _RELAYED, _ASK_RECEIPT, _RECEIPT, _LEAVING = range(14, 20)
 
 
 def encode(message: Message) -> bytes:
-    """Encode a message."""
+    """Encode a message. Here and in `decode`, the most frequent ones come first."""
     match message:
         case Propose(number, command):
             return seal([_PROPOSE, number, command])
         case Proposals(items):
             return seal([_PROPOSALS, *[part for item in items for part in (item.id, item.command)]])
+        case Follow(number, index, snapshot, offset, greet):
+            return seal([_FOLLOW, number, index, snapshot, offset, greet])
+        case LogPart(number, leader, part, held_back):
+            return seal([_LOG_PART, number, leader, encode_raft(part), held_back])
         case Barrier(number):
             return seal([_BARRIER, number])
         case Keepalive(number, session):
@@ -298,10 +304,6 @@ def encode(message: Message) -> bytes:
             return seal([_ASK_LINKED, number, node])
         case Linked(number, node, linked):
             return seal([_LINKED, number, node, linked])
-        case Follow(number, index, snapshot, offset, greet):
-            return seal([_FOLLOW, number, index, snapshot, offset, greet])
-        case LogPart(number, leader, part, held_back):
-            return seal([_LOG_PART, number, leader, encode_raft(part), held_back])
         case Relayed(number, source, target, channel, payload):
             return seal([_RELAYED, number, source, target, int(channel), payload])
         case AskReceipt(number):
@@ -324,8 +326,14 @@ def decode(payload: bytes) -> Message:
     match raw:
         case [1, int(number), bytes(command)]:
             return _proposal(number, command)
+        case [12, int(number), int(index), int(snapshot), int(offset), bool(greet)] if (
+            min(index, snapshot, offset) >= 0 and max(index, snapshot, offset) < _INTEGER_END
+        ):
+            message: Message = Follow(number, index, snapshot, offset, greet)
+        case [13, int(number), str(leader), list(part), bool(held_back)]:
+            message = LogPart(number, leader, _log_part(part), held_back)
         case [2, int(number)]:
-            message: Message = Barrier(number)
+            message = Barrier(number)
         case [3, int(number), int(session)] if 0 <= session < _INTEGER_END:
             message = Keepalive(number, session)
         case [4, int(number), int(index)] if 0 <= index < _INTEGER_END:
@@ -352,12 +360,6 @@ def decode(payload: bytes) -> Message:
             message = AskLinked(number, node)
         case [11, int(number), str(node), bool(linked)]:
             message = Linked(number, node, linked)
-        case [12, int(number), int(index), int(snapshot), int(offset), bool(greet)] if (
-            min(index, snapshot, offset) >= 0 and max(index, snapshot, offset) < _INTEGER_END
-        ):
-            message = Follow(number, index, snapshot, offset, greet)
-        case [13, int(number), str(leader), list(part), bool(held_back)]:
-            message = LogPart(number, leader, _log_part(part), held_back)
         case [14, int(number), list(sessions)]:
             message = Renew(number, _sessions(sessions))
         case [15, int(number), int(index), list(confirmed), list(gone)] if 0 <= index < _INTEGER_END:

@@ -13,12 +13,13 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
-from quorate.consensus.state.commands import CloseSession, Command, Request, Txn
-from quorate.consensus.state.machine import Outcome, StoreMachine
+from quorate.consensus.state.commands import CloseSession, Request
+from quorate.consensus.state.machine import Outcome, Status, StoreMachine
 from quorate.consensus.store import (
     NO_SESSION,
     Cached,
@@ -62,6 +63,7 @@ class StoreClient(ABC):
         machine: StoreMachine,
     ) -> None:
         self._name = holder.name
+        self._machine = machine  # the copy of the state. After a snapshot, it is another object
         self._clock = clock
         self._timing = timing
         self._loop = asyncio.get_running_loop()
@@ -94,7 +96,6 @@ class StoreClient(ABC):
             self._no_answer,
         )
         self._revision = machine.revision  # watches have heard of everything up to it
-        self._admission = Admission(clock, timing, lambda: self._keeper.session.id, self._no_answer)
         self._keeper = SessionKeeper(
             holder=holder,
             timing=timing,
@@ -104,18 +105,11 @@ class StoreClient(ABC):
             keep_alive=self._keep_alive,
             exists=lambda session: self._machine.session(session) is not None,
         )
-        self._keeper.session.subscribe(lambda _, opened: self._admission.admit() if opened else None)
+        self.session: Session = self._keeper.session
+        self._admission = Admission(clock, timing, partial(getattr, self.session, "id"), self._no_answer)
+        self.session.subscribe(lambda _, opened: self._admission.admit() if opened else None)
 
     # What subclasses provide
-
-    @property
-    @abstractmethod
-    def _machine(self) -> StoreMachine:
-        """The copy of the state. After a snapshot, it is another object."""
-
-    @abstractmethod
-    def _expect(self, command: bytes, decoded: Command) -> None:
-        """`command` is about to be proposed. It need not be decoded again when it is applied here."""
 
     @abstractmethod
     def _node_to_ask(self) -> str | None:
@@ -148,10 +142,6 @@ class StoreClient(ABC):
 
     # The Store port
 
-    @property
-    def session(self) -> Session:
-        return self._keeper.session
-
     async def txn(
         self,
         if_: Sequence[Compare],
@@ -163,21 +153,22 @@ class StoreClient(ABC):
     ) -> TxnResult:
         self.check_running()
         deadline = self._deadline(timeout_s)
-        txn = Txn(tuple(if_), tuple(then), tuple(else_))
+        txn = commands.pack_txn(if_, then, else_)
         commands.require_once(txn)
         while True:
             turn = self._admission.enter()
-            if turn is None:  # raise before waiting if it is too large or invalid
+            waits = turn is None
+            if turn is None:  # raise before waiting if it is too large
                 size_bytes = len(commands.encode(Request(NO_SESSION, 0, 0, txn)))
                 turn = await self._admission.acquire(deadline, size_bytes, urgent=urgent)
             requests, sequence = turn
             try:
-                self.check_running()
+                if waits:
+                    self.check_running()
                 request = Request(requests.session, sequence, requests.floor, txn)
                 command = commands.encode(request)
-                size_bytes = len(command)
-                self._expect(command, request)
-                requests.weigh(sequence, size_bytes)
+                self._machine.expect(command, request)
+                requests.weigh(sequence, len(command))
                 outcome, _ = await self.write(command, deadline)
                 self._admission.answered(requests)
             except ClientGone:
@@ -211,7 +202,7 @@ class StoreClient(ABC):
         return self._freshness.age_s(self._clock.monotonic())
 
     def peek(self, key: bytes) -> Cached[KeyValue | None]:
-        return Cached(self._machine.get(key), self.age_s())
+        return Cached(self._machine.get(key), self._freshness.age_s(self._clock.monotonic()))
 
     def peek_range(self, prefix: bytes) -> Cached[list[KeyValue]]:
         return Cached(self._machine.range(prefix), self.age_s())
@@ -301,8 +292,7 @@ class StoreClient(ABC):
             events.extend(outcome.events)
         if events:
             self._watches.dispatch(events)
-        for entry in applied:
-            self._writes.applied(entry.command, entry.outcome)
+        self._writes.applied(applied)
         self._caught_up()
 
     def on_swept(self, events: Sequence[Event]) -> None:
@@ -310,9 +300,10 @@ class StoreClient(ABC):
         self._watches.dispatch(events)
         self._caught_up()
 
-    async def on_restored(self, before: StoreMachine) -> None:
-        """A snapshot has replaced the state; entries were skipped. `before` is the old state."""
-        machine = self._machine
+    async def on_restored(self, machine: StoreMachine) -> None:
+        """The state of a snapshot has replaced the earlier one; entries were skipped."""
+        before, self._machine = self._machine, machine
+        assert before is not machine, "the state was not replaced"
         session = self._keeper.session.id
         if session and machine.session(session) is None:
             self._keeper.sessions_closed((session,))
@@ -325,9 +316,10 @@ class StoreClient(ABC):
     def _caught_up(self) -> None:
         """This state is applied and all watches were notified, so callers that wait for it may continue."""
         machine = self._machine
-        if not machine.sweeping:
-            self._revision = machine.revision
-        index = machine.settled_index
+        if machine.sweeping:
+            index = machine.settled_index
+        else:
+            index, self._revision = machine.applied_index, machine.revision
         self._freshness.applied(index)
         self._barriers.applied(index)
 
@@ -335,7 +327,7 @@ class StoreClient(ABC):
 
     def _leader_is(self, leader: str | None, term: int) -> None:
         """Another node may lead now. What was sent to the last leader may be lost."""
-        if (leader, term) == (self._leader, self._leader_term):
+        if leader == self._leader and term == self._leader_term:
             return
         before, self._leader, self._leader_term = self._leader, leader, term
         if leader is not None:
@@ -371,8 +363,7 @@ class StoreClient(ABC):
         finally:
             self._writes.drop(write)
             self._leader_client.withdraw(write.id)
-        error = self._writes.error(write, outcome)
-        if error is not None:
+        if outcome.status is not Status.DONE and (error := self._writes.error(write, outcome)) is not None:
             raise error
         return outcome, write.first_sent_at
 

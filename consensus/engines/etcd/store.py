@@ -24,7 +24,7 @@ from quorate.consensus.errors import (
 )
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
-from quorate.consensus.state.commands import Request, Txn
+from quorate.consensus.state.commands import Request
 from quorate.consensus.state.keyspace import successor
 from quorate.consensus.state.machine import Outcome
 from quorate.consensus.store import (
@@ -51,7 +51,7 @@ from .connection import Connection
 from .groups import Groups
 from .mirror import Mirror
 from .sessions import Sessions, infos_of, session_of
-from .transactions import SESSIONS, Transactions, exists, put, session_key, unchanged
+from .transactions import SESSIONS, Transactions, Txn, exists, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
 
@@ -134,8 +134,9 @@ class EtcdStore:
     ) -> TxnResult:
         self._check_running()
         txn = Txn(tuple(if_), tuple(then), tuple(else_))
-        commands.require_once(txn)
-        commands.encode(Request(NO_SESSION, 0, 0, txn))  # raise if it is too large or invalid
+        packed = commands.pack_txn(txn.if_, txn.then, txn.else_)  # the limits are those of all engines
+        commands.require_once(packed)
+        commands.encode(Request(NO_SESSION, 0, 0, packed))
         deadline = self._deadline(timeout_s)
         while True:
             await self._until_session(deadline)

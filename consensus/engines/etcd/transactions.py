@@ -14,7 +14,6 @@ from typing import Any, Final, Literal
 from aetcd import rpc
 
 from quorate.consensus.errors import OutcomeUnknown, StoreError, cause_of
-from quorate.consensus.state.commands import Txn
 from quorate.consensus.state.keyspace import successor
 from quorate.consensus.store import NO_SESSION, Compare, Delete, Get, KeyValue, Op, Put, TxnResult
 
@@ -39,6 +38,15 @@ _RESULTS: Final[dict[str, Any]] = {
     "<": rpc.Compare.LESS,
     ">": rpc.Compare.GREATER,
 }
+
+
+@dataclass(slots=True)
+class Txn:
+    """The arguments of `Store.txn`."""
+
+    if_: tuple[Compare, ...]
+    then: tuple[Op, ...]
+    else_: tuple[Op, ...]
 
 
 def session_key(session: int) -> bytes:

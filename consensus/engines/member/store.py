@@ -35,7 +35,6 @@ from quorate.consensus.raft.follower import Incoming
 from quorate.consensus.raft.membership import configurations_in
 from quorate.consensus.raft.messages import AppendRequest, Heartbeat, SnapshotChunk
 from quorate.consensus.session_keeper import Holder
-from quorate.consensus.state.commands import Command
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import StoreStatus, Timing
 from quorate.consensus.transport import StoreChannel, Transport
@@ -102,7 +101,7 @@ class MemberStore(StoreClient):
     # The Store port
 
     def status(self) -> StoreStatus:
-        machine = self._applier.machine
+        machine = self._machine
         return StoreStatus(
             engine=self._engine,
             role="stopped" if self._stopped else "member",
@@ -122,13 +121,6 @@ class MemberStore(StoreClient):
         return "no node of the cluster that it is to join has replied yet"
 
     # For the client's half
-
-    @property
-    def _machine(self) -> StoreMachine:
-        return self._applier.machine
-
-    def _expect(self, command: bytes, decoded: Command) -> None:
-        self._applier.expect(command, decoded)
 
     def _node_to_ask(self) -> str | None:
         return self._source if self._leader is not None else None
@@ -198,7 +190,7 @@ class MemberStore(StoreClient):
             )
             return
         entries = part.entries
-        if len(entries):
+        if entries.data:
             try:
                 configurations = configurations_in(entries, entries.first_index)
             except ValueError as error:
@@ -207,8 +199,8 @@ class MemberStore(StoreClient):
                 self._configuration = configurations[-1][1]
             self._index, self._term = entries.last_index, entries.runs[-1].term
             self._incoming = None
-            self._applier.take(entries)
         self._follow()
+        self._applier.apply(entries)  # the next ones are a round trip away
 
     def _take_chunk(self, chunk: SnapshotChunk) -> None:
         if self._installing is not None or chunk.meta.index <= self._index:
@@ -246,10 +238,10 @@ class MemberStore(StoreClient):
             await self._applier.finish()
             if self._stopped is not None:
                 return
-            before = self._applier.replace(machine, meta.term)
+            self._applier.replace(machine, meta.term)
             self._index, self._term = meta.index, meta.term
             self._configuration = meta.configuration
-            await self.on_restored(before)
+            await self.on_restored(machine)
         except Exception as error:  # noqa: BLE001 -- a store that cannot restore the state is useless
             self._fail(error)
         finally:
@@ -316,7 +308,7 @@ class MemberStore(StoreClient):
         """Ask for what follows, unless much of what was received is not applied yet."""
         if self._source is None or self._installing is not None or self._stopped is not None:
             return
-        if self._index - self._applier.machine.applied_index > BACKLOG:
+        if self._index - self._machine.applied_index > BACKLOG:
             return
         incoming = self._incoming
         snapshot, offset = (0, 0) if incoming is None else (incoming.meta.index, incoming.size_bytes)

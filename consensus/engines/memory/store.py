@@ -27,7 +27,7 @@ from contextvars import Context
 
 from quorate.consensus.errors import NoQuorum, OutcomeUnknown, StoreStopped
 from quorate.consensus.session_keeper import Holder, SessionKeeper
-from quorate.consensus.state.commands import Request, Txn, encode, require_once
+from quorate.consensus.state.commands import Request, encode, pack_txn, require_once
 from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import Outcome, Status, error_of
 from quorate.consensus.store import (
@@ -137,9 +137,9 @@ class MemoryStore:
         urgent: bool = False,  # no effect: requests do not wait long here
     ) -> TxnResult:
         self._check_running()
-        txn = Txn(tuple(if_), tuple(then), tuple(else_))
+        txn = pack_txn(if_, then, else_)
         require_once(txn)
-        encode(Request(NO_SESSION, 0, 0, txn))  # raise before waiting if it is too large or invalid
+        encode(Request(NO_SESSION, 0, 0, txn))  # raise before waiting if it is too large
         sent = False
         try:
             async with timeout(self.clock, self._limit(timeout_s)):

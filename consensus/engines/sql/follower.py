@@ -30,7 +30,7 @@ NEW_ERA = "it was restarted or replaced, so all nodes wait until the earlier ses
 class Follower:
     """Its methods raise `DatabaseProblem` and `StoreStopped`, and must not run concurrently.
 
-    `replaced(before)` is awaited when `copy` has become another object.
+    `replaced(copy)` is awaited when `copy` has become another object.
     """
 
     def __init__(
@@ -93,8 +93,8 @@ class Follower:
                 living = [found for one in asked if (found := copy.machine.session(one.id)) is not None]
                 late = self.beats.expired(living, view.beats, began_at, ended_at)
                 return [one.id for one in living if one.id in late or one.id in view.dead]
-            before, self.copy, self._aside, self._lost = self.copy, copy, None, False
-            await self._replaced(before)
+            self.copy, self._aside, self._lost = copy, None, False
+            await self._replaced(copy)
 
     async def _add(self, mark: int, batch: bytes) -> int | None:
         try:

@@ -25,8 +25,7 @@ from quorate.consensus.engines.client.protocol import (
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.errors import NoQuorum, OutcomeUnknown, StoreError
 from quorate.consensus.session_keeper import Holder
-from quorate.consensus.state.commands import Command, ExpireSessions, encode
-from quorate.consensus.state.machine import StoreMachine
+from quorate.consensus.state.commands import ExpireSessions, encode
 from quorate.consensus.store import StoreStatus, Timing
 from quorate.core import Clock, Entropy, sleep
 from quorate.core.authentication.cookie import random_cookie
@@ -73,7 +72,12 @@ class SqlStore(StoreClient):
         self.database = database
         self._follower = Follower(database, clock, timing, self._replaced)
         super().__init__(
-            holder=holder, clock=clock, entropy=entropy, transport=None, timing=timing, machine=self._machine
+            holder=holder,
+            clock=clock,
+            entropy=entropy,
+            transport=None,
+            timing=timing,
+            machine=self._follower.copy.machine,
         )
         self._creation = holder.creation
         self._entropy = entropy
@@ -131,13 +135,6 @@ class SqlStore(StoreClient):
         return self._described(self.problem or "no reply yet")
 
     # For the client's half. A request is confirmed after its rows are applied, so the index of the response is always 0.
-
-    @property
-    def _machine(self) -> StoreMachine:
-        return self._follower.copy.machine
-
-    def _expect(self, command: bytes, decoded: Command) -> None:
-        self._follower.copy.applier.expect(command, decoded)
 
     def _node_to_ask(self) -> str | None:
         return self._name if self._in_step else None
@@ -290,9 +287,9 @@ class SqlStore(StoreClient):
         while self._proposals:
             self._writes.refused(self._name, Refused(self._proposals.pop().id, RefusalReason.STOPPED, ""))
 
-    async def _replaced(self, before: LogCopy) -> None:
-        self._follower.copy.show(self.on_applied, self.on_swept)
-        await self.on_restored(before.machine)
+    async def _replaced(self, copy: LogCopy) -> None:
+        copy.show(self.on_applied, self.on_swept)
+        await self.on_restored(copy.machine)
 
     def _find_leader(self) -> None:
         own, leader = self.session.id, None

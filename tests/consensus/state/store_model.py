@@ -6,9 +6,21 @@ It keeps every result, searches everything, copies freely, and knows nothing of 
 from dataclasses import replace
 from typing import Any
 
-from quorate.consensus.state.commands import CloseSession, Command, OpenSession, ProlongSession, Request
+from quorate.consensus.state.commands import CloseSession, Command, OpenSession, ProlongSession, Request, Txn
 from quorate.consensus.state.machine import Status
-from quorate.consensus.store import Compare, Event, KeyValue, Put
+from quorate.consensus.store import Compare, Delete, Event, Get, KeyValue, Op, Put
+
+
+def parts_of(txn: Txn) -> tuple[list[Compare], list[Op], list[Op]]:
+    """The arguments from which `pack_txn` makes this transaction."""
+    targets: list[Any] = ["create", "mod", "version", "value", "session"]
+    relations: list[Any] = ["==", "!=", "<", ">"]
+    kinds: list[Any] = [Put, Delete, Get]
+    if_ = [
+        Compare(key, targets[target], relations[relation], value) for key, target, relation, value in txn[0]
+    ]
+    then, else_ = ([kinds[kind](*fields) for kind, *fields in branch] for branch in txn[1:])
+    return if_, then, else_
 
 
 class NaiveStore:
@@ -79,8 +91,9 @@ class NaiveStore:
         return status, result, events, lost, []
 
     def transact(self, command: Request, events: list[Event]) -> tuple[Any, ...]:
-        succeeded = all(self.holds(compare) for compare in command.txn.if_)
-        branch = command.txn.then if succeeded else command.txn.else_
+        if_, then, else_ = parts_of(command.txn)
+        succeeded = all(self.holds(compare) for compare in if_)
+        branch = then if succeeded else else_
         for op in branch:
             if isinstance(op, Put) and op.session and op.session not in self.sessions:
                 return Status.SESSION_LOST, None, op.session

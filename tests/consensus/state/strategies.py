@@ -13,6 +13,7 @@ from quorate.consensus.state.commands import (
     ProlongSession,
     Request,
     Txn,
+    pack_txn,
 )
 from quorate.consensus.store import Compare, Delete, Get, Op, Put
 
@@ -39,7 +40,7 @@ def txns(session: st.SearchStrategy[int] = sessions) -> st.SearchStrategy[Txn]:
     def some(parts: st.SearchStrategy[object], most: int) -> st.SearchStrategy[tuple[object, ...]]:
         return st.lists(parts, max_size=most).map(tuple)
 
-    return st.builds(Txn, some(compares(session), 2), some(ops(session), 4), some(ops(session), 2))
+    return st.builds(pack_txn, some(compares(session), 2), some(ops(session), 4), some(ops(session), 2))
 
 
 def requests(session: st.SearchStrategy[int] = sessions) -> st.SearchStrategy[Request]:
@@ -119,7 +120,7 @@ def random_script(seed: int, length: int) -> list[Command]:
             compares = tuple(compare() for _ in range(pick([0, 0, 1, 2])))
             then, else_ = (tuple(op() for _ in range(rng.randint(0, 4))) for _ in range(2))
             acked_below = max(0, sequence - rng.randint(0, 6))
-            script.append(Request(session(), sequence, acked_below, Txn(compares, then, else_)))
+            script.append(Request(session(), sequence, acked_below, pack_txn(compares, then, else_)))
         elif action < 0.94:
             holder, creation = pick(["a@h:1", "b@h:2"]), 1 + len(script) // 30 + pick([0, 0, 1, -1])
             nonce = b"n%d" % rng.randint(0, 6)

@@ -1,6 +1,7 @@
 """Commands as bytes: what was encoded is decoded, everything else is refused, and errors name the limits."""
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
@@ -15,10 +16,10 @@ from quorate.consensus.state.commands import (
     OpenSession,
     ProlongSession,
     Request,
-    Txn,
     admit,
     decode,
     encode,
+    pack_txn,
 )
 from quorate.consensus.store import (
     KEY_LIMIT_BYTES,
@@ -34,12 +35,12 @@ from quorate.consensus.store import (
 from quorate.core import EncodeError, TooLarge, pack, unpack
 from tests.consensus.state import strategies
 
-REQUEST = Request(7, 5, 3, Txn((absent(b"k"),), (Put(b"k", b"v", 7), Get(b"j")), (Delete(b"k"),)))
+REQUEST = Request(7, 5, 3, pack_txn((absent(b"k"),), (Put(b"k", b"v", 7), Get(b"j")), (Delete(b"k"),)))
 OPEN = OpenSession(b"nonce", "a@h:1", 2, b"dir", 3.0)
 
 
 def request(*then: Put | Delete | Get, if_: tuple[Compare, ...] = ()) -> Request:
-    return Request(1, 1, 1, Txn(if_, then))
+    return Request(1, 1, 1, pack_txn(if_, then))
 
 
 @given(strategies.commands())
@@ -179,60 +180,60 @@ def test_a_holder_that_is_no_text_is_refused() -> None:
 @pytest.mark.parametrize(
     "command",
     [
-        request(Put(b"k" * (KEY_LIMIT_BYTES + 1), b"")),
-        request(Delete(b"k" * (KEY_LIMIT_BYTES + 1))),
-        request(Get(b"k" * (KEY_LIMIT_BYTES + 1))),
-        request(Put(b"k", b"v" * (VALUE_LIMIT_BYTES + 1))),
-        request(if_=(absent(b"k" * (KEY_LIMIT_BYTES + 1)),)),
-        request(if_=(Compare(b"k", "value", "==", b"v" * (VALUE_LIMIT_BYTES + 1)),)),
-        request(*[Get(b"k")] * (OPS_LIMIT + 1)),
-        request(if_=(absent(b"k"),) * (OPS_LIMIT + 1)),
-        Request(1, 1, 1, Txn((), (), (Get(b"k"),) * (OPS_LIMIT + 1))),
-        request(*[Put(b"k", b"v" * VALUE_LIMIT_BYTES)] * (COMMAND_LIMIT_BYTES // VALUE_LIMIT_BYTES)),
+        lambda: request(Put(b"k" * (KEY_LIMIT_BYTES + 1), b"")),
+        lambda: request(Delete(b"k" * (KEY_LIMIT_BYTES + 1))),
+        lambda: request(Get(b"k" * (KEY_LIMIT_BYTES + 1))),
+        lambda: request(Put(b"k", b"v" * (VALUE_LIMIT_BYTES + 1))),
+        lambda: request(if_=(absent(b"k" * (KEY_LIMIT_BYTES + 1)),)),
+        lambda: request(if_=(Compare(b"k", "value", "==", b"v" * (VALUE_LIMIT_BYTES + 1)),)),
+        lambda: request(*[Get(b"k")] * (OPS_LIMIT + 1)),
+        lambda: request(if_=(absent(b"k"),) * (OPS_LIMIT + 1)),
+        lambda: Request(1, 1, 1, pack_txn((), (), (Get(b"k"),) * (OPS_LIMIT + 1))),
+        lambda: request(*[Put(b"k", b"v" * VALUE_LIMIT_BYTES)] * (COMMAND_LIMIT_BYTES // VALUE_LIMIT_BYTES)),
     ],
 )
-def test_what_is_over_a_limit_is_too_large(command: Command) -> None:
+def test_what_is_over_a_limit_is_too_large(command: Callable[[], Command]) -> None:
     with pytest.raises(TooLarge, match="limit"):
-        encode(command)
+        encode(command())
 
 
 def test_what_is_just_within_the_limits_passes() -> None:
     full = request(Put(b"k" * KEY_LIMIT_BYTES, b"v" * VALUE_LIMIT_BYTES))
     assert decode(encode(full)) == full
-    many = Request(1, 1, 1, Txn((absent(b"k"),) * OPS_LIMIT, (Get(b"k"),) * OPS_LIMIT))
+    many = Request(1, 1, 1, pack_txn((absent(b"k"),) * OPS_LIMIT, (Get(b"k"),) * OPS_LIMIT))
     assert decode(encode(many)) == many
 
 
 @pytest.mark.parametrize(
     ("command", "path"),
     [
-        (request(Put("k", b"v")), "then[0].key"),  # type: ignore[arg-type]
-        (request(Get(b"k"), Put(b"k", None)), "then[1].value"),  # type: ignore[arg-type]
-        (request(Put(b"k", b"v", -1)), "then[0].session"),
-        (request("k"), "then[0]"),  # type: ignore[arg-type]
-        (request(if_=(absent("k"),)), "if_[0].key"),  # type: ignore[arg-type]
-        (request(if_=(Compare(b"k", "value", "==", 1),)), "if_[0].value"),
-        (request(if_=(Compare(b"k", "mod", "==", b"1"),)), "if_[0].value"),
-        (request(if_=(Compare(b"k", "mod", "==", True),)), "if_[0].value"),
-        (request(if_=(Compare(b"k", "mod", "==", 2**63),)), "if_[0].value"),
-        (request(if_=(Compare(b"k", "lease", "==", 1),)), "if_[0]"),  # type: ignore[arg-type]
-        (request(if_=(Compare(b"k", "mod", ">=", 1),)), "if_[0]"),  # type: ignore[arg-type]
-        (request(if_=(session_alive(-1),)), "if_[0].value"),
-        (Request(1, 2, 3, Txn((), ())), "acked_below"),
-        (Request(-1, 2, 1, Txn((), ())), "session"),
-        (CloseSession(2**63), "session"),
-        (ProlongSession(9, 0.0), "ttl_s"),
-        (OpenSession(b"n", "a" * 600, 1, b"", 1.0), "holder"),
-        (OpenSession(b"n", "\ud800", 1, b"", 1.0), "holder"),
-        (OpenSession(b"n", b"a", 1, b"", 1.0), "holder"),  # type: ignore[arg-type]
-        (OpenSession(b"n", "a", 1, b"", "1"), "ttl_s"),  # type: ignore[arg-type]
-        (OpenSession(b"n", "a", 1, b"", math.nan), "ttl_s"),
-        (OpenSession(b"n", "a", 1, b"", 1e9), "ttl_s"),
+        (lambda: request(Put("k", b"v")), "then[0].key"),  # type: ignore[arg-type]
+        (lambda: request(Get(b"k"), Put(b"k", None)), "then[1].value"),  # type: ignore[arg-type]
+        (lambda: request(Put(b"k", b"v", -1)), "then[0].session"),
+        (lambda: request("k"), "then[0]"),  # type: ignore[arg-type]
+        (lambda: request(if_=(absent("k"),)), "if_[0].key"),  # type: ignore[arg-type]
+        (lambda: request(if_=(Compare(b"k", "value", "==", 1),)), "if_[0].value"),
+        (lambda: request(if_=(Compare(b"k", "mod", "==", b"1"),)), "if_[0].value"),
+        (lambda: request(if_=(Compare(b"k", "mod", "==", True),)), "if_[0].value"),
+        (lambda: request(if_=(Compare(b"k", "mod", "==", 2**63),)), "if_[0].value"),
+        (lambda: request(if_=(Compare(b"k", "lease", "==", 1),)), "if_[0]"),  # type: ignore[arg-type]
+        (lambda: request(if_=(Compare(b"k", "mod", ">=", 1),)), "if_[0]"),  # type: ignore[arg-type]
+        (lambda: request(if_=(session_alive(-1),)), "if_[0].value"),
+        (lambda: Request(1, 2, 3, pack_txn((), ())), "acked_below"),
+        (lambda: Request(-1, 2, 1, pack_txn((), ())), "session"),
+        (lambda: CloseSession(2**63), "session"),
+        (lambda: ProlongSession(9, 0.0), "ttl_s"),
+        (lambda: OpenSession(b"n", "a" * 600, 1, b"", 1.0), "holder"),
+        (lambda: OpenSession(b"n", "\ud800", 1, b"", 1.0), "holder"),
+        (lambda: OpenSession(b"n", b"a", 1, b"", 1.0), "holder"),  # type: ignore[arg-type]
+        (lambda: OpenSession(b"n", "a", 1, b"", "1"), "ttl_s"),  # type: ignore[arg-type]
+        (lambda: OpenSession(b"n", "a", 1, b"", math.nan), "ttl_s"),
+        (lambda: OpenSession(b"n", "a", 1, b"", 1e9), "ttl_s"),
     ],
 )
-def test_a_value_of_a_wrong_type_is_named(command: Command, path: str) -> None:
+def test_a_value_of_a_wrong_type_is_named(command: Callable[[], Command], path: str) -> None:
     with pytest.raises(EncodeError) as raised:
-        encode(command)
+        encode(command())
     assert raised.value.path == path
 
 
@@ -247,3 +248,19 @@ def test_a_command_from_another_node_is_held_to_the_limits_too() -> None:
         admit(pack([1, b"n", "a", 1, b"", 1e9]))
     with pytest.raises(ValueError, match="at most 4096 requests"):
         admit(pack([1, b"n", "a", 1, b"", 3.0, 2**62, 1000]))
+
+
+@pytest.mark.parametrize(
+    "txn",
+    [
+        [[[b"k" * (KEY_LIMIT_BYTES + 1), 1, 0, 0]], [], []],
+        [[], [], [[2, b"k" * (KEY_LIMIT_BYTES + 1)]]],
+        [[[b"k", 3, 0, b"v" * (VALUE_LIMIT_BYTES + 1)]], [], []],
+        [[], [], [[0, b"k", b"v" * (VALUE_LIMIT_BYTES + 1), 0]]],
+        [[], [[0, b"k", b"v" * VALUE_LIMIT_BYTES, 0]] * 3, []],
+        [[], [], [[2, b"k"]] * (OPS_LIMIT + 1)],
+    ],
+)
+def test_each_part_of_a_request_from_another_node_is_held_to_its_limit(txn: list[object]) -> None:
+    with pytest.raises(TooLarge, match="limit"):
+        admit(pack([4, 1, 1, 1, *txn]))

@@ -19,8 +19,8 @@ from quorate.consensus.state.commands import (
     ProlongSession,
     Request,
     RequestLimits,
-    Txn,
     encode,
+    pack_txn,
 )
 from quorate.consensus.state.machine import Outcome, Status, StoreMachine, error_of
 from quorate.consensus.state.snapshot import FORMAT, MAGIC
@@ -42,7 +42,7 @@ from quorate.consensus.store import (
 )
 from quorate.core import TooLarge, pack
 from tests.consensus.state import strategies
-from tests.consensus.state.store_model import NaiveStore
+from tests.consensus.state.store_model import NaiveStore, parts_of
 
 
 class Driver:
@@ -61,7 +61,7 @@ class Driver:
 
     def txn(self, if_: list[Compare], then: list[Op], else_: list[Op] | None = None) -> TxnResult:
         self.sequence += 1
-        txn = Txn(tuple(if_), tuple(then), tuple(else_ or ()))
+        txn = pack_txn(tuple(if_), tuple(then), tuple(else_ or ()))
         outcome = self.apply(Request(self.session, self.sequence, self.sequence, txn))
         assert outcome.status is Status.DONE and outcome.result is not None
         return outcome.result
@@ -72,7 +72,7 @@ def open_of(holder: str, nonce: bytes = b"1", creation: int = 1, dir_id: bytes =
 
 
 def put(session: int, sequence: int, key: bytes = b"k", *, acked_below: int = 0, owner: int = 0) -> Request:
-    return Request(session, sequence, acked_below, Txn((), (Put(key, b"%d" % sequence, owner),)))
+    return Request(session, sequence, acked_below, pack_txn((), (Put(key, b"%d" % sequence, owner),)))
 
 
 # Revisions and transactions
@@ -111,7 +111,7 @@ def test_a_key_that_was_removed_begins_anew() -> None:
 def test_a_key_removed_and_put_in_one_transaction_is_another_key_with_two_events() -> None:
     d = Driver()
     old = d.txn([], [Put(b"a", b"1")]).results[0]
-    outcome = d.apply(Request(d.session, 9, 0, Txn((), (Delete(b"a"), Put(b"a", b"2")))))
+    outcome = d.apply(Request(d.session, 9, 0, pack_txn((), (Delete(b"a"), Put(b"a", b"2")))))
     new = KeyValue(b"a", b"2", 3, 3, 1)
     assert outcome.events == (Event(b"a", 3, None, old), Event(b"a", 3, new, None))
 
@@ -260,7 +260,7 @@ def test_a_put_that_names_a_dead_session_fails_the_whole_transaction() -> None:
     b = d.apply(open_of("b")).session
     d.apply(CloseSession(b))
     before = d.machine.revision
-    request = Request(d.session, 1, 0, Txn((), (Put(b"a", b"1"), Put(b"b", b"1", b))))
+    request = Request(d.session, 1, 0, pack_txn((), (Put(b"a", b"1"), Put(b"b", b"1", b))))
     for replayed in (False, True):
         outcome = d.apply(request)
         assert (outcome.status, outcome.session, outcome.replayed) == (Status.SESSION_LOST, b, replayed)
@@ -352,7 +352,7 @@ def test_the_limits_of_a_session_are_those_of_the_entry_that_opened_it_also_afte
     by_size = d.apply(replace(open_of("c"), limits=RequestLimits(99, 1000))).session
     twin = StoreMachine()
     twin.restore(d.machine.snapshot())
-    read = Txn((), (Get(b"k"),))
+    read = pack_txn((), (Get(b"k"),))
     for machine in (d.machine, twin):
         index = machine.applied_index
 
@@ -386,7 +386,7 @@ def test_results_that_replicas_cannot_remember_are_refused_before_anything_happe
     value = bytes(299)  # 300 bytes with the key
 
     def apply(sequence: int, *ops: Op) -> Outcome:
-        return d.apply(Request(session, sequence, sequence, Txn((), ops)))
+        return d.apply(Request(session, sequence, sequence, pack_txn((), ops)))
 
     assert apply(1, Put(b"k", value), Get(b"k"), Get(b"k")).status is Status.DONE
     before = d.machine.revision, d.machine.keys()
@@ -473,11 +473,12 @@ def with_real_sessions(command: Command, opened: list[int]) -> Command:
     if isinstance(command, ExpireSessions):
         return ExpireSessions(tuple(map(real, command.sessions)))
     if isinstance(command, Request):
+        if_, *branches = parts_of(command.txn)
         then, else_ = (
             tuple(Put(op.key, op.value, real(op.session)) if isinstance(op, Put) else op for op in branch)
-            for branch in (command.txn.then, command.txn.else_)
+            for branch in branches
         )
-        txn = Txn(command.txn.if_, then, else_)
+        txn = pack_txn(if_, then, else_)
         return Request(real(command.session), command.sequence, command.acked_below, txn)
     return command
 
@@ -581,8 +582,8 @@ def filled() -> Driver:
             d.machine.applied_index + 1,
             encode(put(1, number, b"%04d" % number, owner=b if number % 2 else 0)),
         )
-    d.apply(Request(b, 1, 0, Txn((), (Put(b"x", b"", 77),))))
-    d.apply(Request(b, 2, 0, Txn((), (Get(b"nothing"), Delete(b"0001")))))
+    d.apply(Request(b, 1, 0, pack_txn((), (Put(b"x", b"", 77),))))
+    d.apply(Request(b, 2, 0, pack_txn((), (Get(b"nothing"), Delete(b"0001")))))
     return d
 
 
@@ -634,8 +635,8 @@ def test_equal_states_have_equal_images_whatever_the_order_in_which_they_came_ab
     two.machine.apply(3, b"")
     two.machine.restore(one.machine.snapshot())
     assert two.machine.snapshot() == one.machine.snapshot()
-    one.apply(Request(1, 9, 0, Txn((), (Delete(b"a"),))))
-    one.apply(Request(1, 8, 0, Txn((), ())))
+    one.apply(Request(1, 9, 0, pack_txn((), (Delete(b"a"),))))
+    one.apply(Request(1, 8, 0, pack_txn((), ())))
     three = StoreMachine()
     three.restore(one.machine.snapshot())
     assert three.snapshot() == one.machine.snapshot()

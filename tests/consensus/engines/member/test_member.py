@@ -19,8 +19,8 @@ from quorate.consensus.state.commands import (
     ExpireSessions,
     OpenSession,
     Request,
-    Txn,
     encode,
+    pack_txn,
 )
 from quorate.core import DecodeError
 from tests.consensus.engines.raft.cluster import store_message
@@ -348,7 +348,7 @@ def test_a_member_cannot_act_under_the_session_of_another_node() -> None:
                 OpenSession(b"n", "b", 2**62, world.dir_id("b"), 9.0),
                 CloseSession(session),
                 ExpireSessions((session, holder)),
-                Request(session, 10**6, 10**6, Txn((), ())),
+                Request(session, 10**6, 10**6, pack_txn((), ())),
             ]
             for replica in "ab":  # x is connected to one of them, and a leads
                 for number, command in enumerate(foreign):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.pending import ClientGone, PendingWrites, ReadBarriers, Write
 from quorate.consensus.engines.client.protocol import (
     Confirmed,
@@ -159,7 +160,7 @@ def test_overload_is_said_only_when_no_copy_can_be_taken_any_more() -> None:
         writes.refused("b", refusal(two, RefusalReason.OVERLOADED))
         assert isinstance(error_of(writes, one), Overloaded)
         assert not two.done.done()
-        writes.applied(b"two", DONE)
+        writes.applied([Applied(1, 1, b"two", DONE)])
         assert error_of(writes, two) is None
 
     run(main())
@@ -172,10 +173,10 @@ def test_of_two_copies_that_the_replicas_find_too_many_the_second_decides() -> N
         lucky, unlucky = writes.add(b"lucky", 60.0, 0.0), writes.add(b"unlucky", 60.0, 0.0)
         writes.resend(0.1)
         for command in (b"lucky", b"unlucky"):
-            writes.applied(command, overloaded)
+            writes.applied([Applied(1, 1, command, overloaded)])
         assert not lucky.done.done() and not unlucky.done.done()
-        writes.applied(b"lucky", DONE)
-        writes.applied(b"unlucky", overloaded)
+        writes.applied([Applied(1, 1, b"lucky", DONE)])
+        writes.applied([Applied(1, 1, b"unlucky", overloaded)])
         assert error_of(writes, lucky) is None
         assert isinstance(error_of(writes, unlucky), Overloaded)
 
@@ -188,9 +189,9 @@ def test_a_session_that_is_over_is_certain_unless_entries_were_skipped() -> None
         gone = Outcome(Status.CLIENT_GONE, 5, session=3, detail="the session 3 is over")
         seen, skipped = writes.add(b"seen", 60.0, 0.0), writes.add(b"skipped", 60.0, 0.0)
         writes.resend(0.1)
-        writes.applied(b"seen", gone)
+        writes.applied([Applied(1, 1, b"seen", gone)])
         writes.skipped(0.2)
-        writes.applied(b"skipped", gone)
+        writes.applied([Applied(1, 1, b"skipped", gone)])
         assert isinstance(error_of(writes, seen), ClientGone)
         told = error_of(writes, skipped)
         assert isinstance(told, OutcomeUnknown) and not isinstance(told, SessionLost)
@@ -202,10 +203,10 @@ def test_what_is_applied_is_done_whoever_proposed_it_and_only_once() -> None:
     async def main() -> None:
         writes, _ = new_writes()
         write = writes.add(b"x", 60.0, 0.0)
-        writes.applied(b"y", DONE)
+        writes.applied([Applied(1, 1, b"y", DONE)])
         assert not write.done.done()
-        writes.applied(b"x", DONE)
-        writes.applied(b"x", Outcome(Status.STALE, 6))
+        writes.applied([Applied(1, 1, b"x", DONE)])
+        writes.applied([Applied(1, 1, b"x", Outcome(Status.STALE, 6))])
         writes.refused("a", refusal(write))
         writes.tick(1e6)
         assert error_of(writes, write) is None and write.done.result() is DONE
