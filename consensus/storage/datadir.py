@@ -27,10 +27,10 @@ from dataclasses import dataclass, replace
 from crc32c import crc32c
 
 from quorate.consensus.errors import DataDirInUse, LogCorrupt, NewerFormat, WrongDataDir
-from quorate.core import DataDirError, DecodeError, DirectoryLock, Disk
+from quorate.core import DataDirError, DecodeError, DirectoryLock, Disk, pack
 
 from . import segments, snapshots
-from .records import pack, unpack
+from .records import unpack
 
 IDENTITY = "identity"
 LOCK = "lock"
@@ -77,6 +77,8 @@ class DataDir:
 
     def __init__(self, disk: Disk, lock: DirectoryLock, identity: Identity) -> None:
         self.disk = disk
+        self.cluster_id = identity.cluster_id
+        """The cluster that this directory belongs to; b"" until it has joined one."""
         self._lock = lock
         self._identity = identity
 
@@ -101,16 +103,11 @@ class DataDir:
     def dir_id(self) -> bytes:
         return self._identity.dir_id
 
-    @property
-    def cluster_id(self) -> bytes:
-        """The cluster that this directory belongs to; b"" until it has joined one."""
-        return self._identity.cluster_id
-
     async def join(self, cluster_id: bytes) -> None:
         """Join this cluster, durably; b"": forget one that was never founded. Raises `OSError`."""
         identity = replace(self._identity, cluster_id=cluster_id)
         await replace_file(self.disk, IDENTITY, encode_identity(identity))
-        self._identity = identity
+        self._identity, self.cluster_id = identity, cluster_id
 
     @property
     def log_begun(self) -> bool:

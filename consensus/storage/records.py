@@ -14,22 +14,26 @@ A record of which a bit has changed is never accepted.
 """
 
 import struct
-from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import chain
+from operator import attrgetter
 
 import msgpack
 from crc32c import crc32c
 
 from quorate.consensus.raft.types import EntryBatch, HardState, TermRun
-from quorate.core import DecodeError
+from quorate.core import DecodeError, pack
 
 MAGIC = b"\xb6Qr\xd9"
 MAX_PAYLOAD_BYTES = 1 << 30
 
 _TAIL = struct.Struct("<IIBxxxQQQ")
 _CRC = struct.Struct("<I")
+_TERM_AND_COUNT = attrgetter("term", "count")
 HEAD_BYTES = len(MAGIC) + _CRC.size + _TAIL.size
+# For fixed bytes, the CRC is a one-to-one function of its seed, so another offset always gives another CRC.
+_OFFSET_MASK = 0xFFFFFFFF
 
 
 class Kind(IntEnum):
@@ -83,7 +87,7 @@ class Framing:
         """Encode a record for the position `offset`."""
         assert len(payload) <= MAX_PAYLOAD_BYTES
         tail = _TAIL.pack(len(payload), self.open_count, kind, durable, index, term)
-        crc = crc32c(payload, crc32c(tail, self._seed_at(offset)))
+        crc = crc32c(payload, crc32c(tail, self.seed ^ (offset & _OFFSET_MASK)))
         return b"".join((MAGIC, _CRC.pack(crc), tail, payload))
 
     def decode(self, data: bytes, offset: int) -> Record | None:
@@ -96,14 +100,10 @@ class Framing:
         if length > MAX_PAYLOAD_BYTES or end > len(data) or kind not in _KINDS or durable > offset:
             return None
         view = memoryview(data)
-        crc = crc32c(view[offset + 8 : end], self._seed_at(offset))
+        crc = crc32c(view[offset + 8 : end], self.seed ^ (offset & _OFFSET_MASK))
         if crc != _CRC.unpack_from(data, offset + 4)[0]:
             return None
         return Record(offset, end, kind, open_count, durable, index, term, view[head_end:end])
-
-    def _seed_at(self, offset: int) -> int:
-        # For fixed bytes, the CRC is a one-to-one function of its seed, so another offset always gives another CRC.
-        return self.seed ^ (offset & 0xFFFFFFFF)
 
 
 def pack_hard_state(state: HardState) -> bytes:
@@ -124,7 +124,7 @@ def unpack_hard_state(term: int, payload: memoryview) -> HardState:
 def pack_entries(batch: EntryBatch) -> bytes:
     """The payload of an entries record: the term runs, flattened, and the byte strings."""
     data = batch.data
-    runs = [number for run in batch.runs for number in (run.term, run.count)]
+    runs = list(chain.from_iterable(map(_TERM_AND_COUNT, batch.runs)))
     return pack([runs, data if isinstance(data, list | tuple) else list(data)])
 
 
@@ -136,13 +136,6 @@ def unpack_entries(first_index: int, payload: memoryview) -> EntryBatch:
             if sum(numbers[1::2]) == len(data) > 0:
                 return EntryBatch(first_index, runs, data)
     raise DecodeError("an entries record must hold entries")
-
-
-def pack(value: Sequence[object]) -> bytes:
-    """Encode with msgpack; typed."""
-    packed = msgpack.packb(value)
-    assert isinstance(packed, bytes)
-    return packed
 
 
 def unpack(payload: bytes | memoryview) -> object:

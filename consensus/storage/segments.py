@@ -25,9 +25,9 @@ from crc32c import crc32c
 
 from quorate.consensus.errors import LogCorrupt, NewerFormat
 from quorate.consensus.raft.types import HardState
-from quorate.core import DecodeError
+from quorate.core import DecodeError, pack
 
-from .records import MAGIC, Framing, Kind, Record, pack, unpack
+from .records import MAGIC, Framing, Kind, Record, unpack
 
 DIRECTORY = "log"
 FORMAT = 1

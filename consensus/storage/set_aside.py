@@ -16,7 +16,7 @@ from itertools import count
 from crc32c import crc32c
 
 from quorate.consensus.errors import LogCorrupt, NewerFormat
-from quorate.core import DataDirError, DecodeError, Disk
+from quorate.core import DataDirError, DecodeError, Disk, pack
 
 from . import log_end, segments, session_file, snapshots
 from .datadir import (
@@ -29,7 +29,7 @@ from .datadir import (
     refused,
     replace_file,
 )
-from .records import pack, unpack
+from .records import unpack
 
 log = logging.getLogger("quorate.consensus")
 

@@ -13,19 +13,15 @@ from quorate.consensus.raft.types import HardState, TermRun
 class LogShape:
     """Entries `base + 1 … last`, and their terms in runs. `base_term` is None if it is not known."""
 
-    __slots__ = ("_starts", "_terms", "base", "base_term", "last")
+    __slots__ = ("_starts", "_terms", "base", "base_term", "last", "last_term")
 
     def __init__(self, base: int = 0, base_term: int | None = 0) -> None:
         self.base = base
         self.base_term = base_term
         self.last = base
+        self.last_term = base_term or 0  # of the last entry, or of the base; 0 if that is not known
         self._starts: list[int] = []
         self._terms: list[int] = []
-
-    @property
-    def last_term(self) -> int:
-        """Term of the last entry, or of the base; 0 if that is not known."""
-        return self._terms[-1] if self._terms else self.base_term or 0
 
     def term_at(self, index: int) -> int | None:
         """The term of an entry or of the base; None outside."""
@@ -60,10 +56,12 @@ class LogShape:
                 self._terms.append(run.term)
             index += run.count
         self.last = index - 1
+        self.last_term = self._terms[-1] if self._terms else self.base_term or 0
 
     def reset(self, index: int, term: int) -> None:
         """A snapshot replaces everything up to `index`. Nothing follows it yet."""
-        self.base, self.base_term, self.last = index, term, index
+        self.base = self.last = index
+        self.base_term = self.last_term = term
         self._starts.clear()
         self._terms.clear()
 

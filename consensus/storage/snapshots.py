@@ -15,9 +15,9 @@ from crc32c import crc32c
 
 from quorate.consensus.errors import LogCorrupt, NewerFormat
 from quorate.consensus.raft.types import Configuration, Snapshot, SnapshotMeta
-from quorate.core import DecodeError, Disk
+from quorate.core import DecodeError, Disk, pack
 
-from .records import pack, unpack
+from .records import unpack
 
 logger = logging.getLogger(__name__)
 

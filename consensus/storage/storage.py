@@ -38,6 +38,8 @@ class RaftStorage:
     """Open it with `RaftStorage.open`. After one `DiskFailed` from any method, all of them raise it."""
 
     def __init__(self, wal: Wal, snapshots: SnapshotFiles, unsaved_bytes: int) -> None:
+        self.start_sync = wal.start_sync
+        """Like `sync`, but with a callback: see `Wal.start_sync`."""
         self._wal = wal
         self._snapshots = snapshots
         self._saving = asyncio.Lock()

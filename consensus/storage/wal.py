@@ -2,7 +2,7 @@
 
 `append` passes records to the kernel. `sync` returns when everything that was appended before it would survive a power
 failure. Callers of `sync` share one `fdatasync`: those that arrive while one is running are covered by the next. The
-shell of Raft sends nothing before the sync that covers what it depends on.
+shell of Raft sends nothing before the sync that covers what it depends on. It uses `start_sync`, which needs no task.
 
 The Wal owns the segment files. `sync` never returns for bytes that are not on the disk. One failure makes the Wal
 unusable, because a failed sync must not be repeated: the kernel may have dropped the bytes and would report success
@@ -12,6 +12,9 @@ Before `sync` returns, a second file says how far the segment was synced (`log_e
 
 import asyncio
 import logging
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
 
 from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState
@@ -29,6 +32,8 @@ logger = logging.getLogger(__name__)
 SEGMENT_BYTES = 64 * 1024 * 1024
 """When a segment has grown to this size, it is sealed and the next one is begun."""
 
+Synced = Callable[[DiskFailed | None], object]
+
 _Item = tuple[Kind, int, int, bytes]
 
 
@@ -43,6 +48,7 @@ class Wal:
         """Bytes of entries appended since it was opened."""
         self.syncs = 0
         """How many syncs the disk has completed, including those for a new segment."""
+        self._loop = asyncio.get_running_loop()
         self._disk = disk
         self._dir_id = dir_id
         self._open_count = open_count
@@ -62,8 +68,10 @@ class Wal:
         # Appends are counted; `_durable` of them would survive a power failure.
         self._appended = 0
         self._durable = 0
-        self._waiters: list[tuple[int, asyncio.Future[None]]] = []
-        self._syncer: asyncio.Task[None] | None = None
+        self._waiters: deque[tuple[int, Synced]] = deque()  # each with the appends that it waits for
+        self._syncing: tuple[int, int] | None = None  # the appends and the bytes that the running sync covers
+        self._begin_sync: Callable[[Callable[[Exception | None], None]], None] = self._sync_in_task
+        self._task: asyncio.Task[None] | None = None  # begins a segment, or syncs a file without `start_sync`
         self._failure: str | None = None
         self._closed = False
 
@@ -80,7 +88,7 @@ class Wal:
         """Continue a log that was read and repaired, in a new segment. Raises `OSError`."""
         wal = cls(disk, dir_id, open_count, replayed, segment_bytes)
         try:
-            await wal._begin_segment()
+            await wal._begin_segment(wal._seal())
         except BaseException as error:
             wal.fail(error)
             await wal.close()
@@ -118,13 +126,15 @@ class Wal:
         if hard_state is not None:
             self._hard_state = hard_state
         if items:
-            self._put(items)
+            self._appended += 1
+            self._write(items)
 
     def reset(self, index: int, term: int) -> None:
         """A durable snapshot replaces everything up to `index`. The next entry is `index + 1`."""
         self._require_usable()
         self.shape.reset(index, term)
-        self._put([(Kind.RESET, index, term, b"")])
+        self._appended += 1
+        self._write([(Kind.RESET, index, term, b"")])
 
     async def sync(self) -> None:
         """Return when everything appended before the call would survive a power failure.
@@ -132,16 +142,20 @@ class Wal:
         Raises `DiskFailed`. Then it is unknown whether what was appended since the last successful sync is durable.
         """
         self._require_usable()
-        target = self._appended
-        if self._durable >= target:
+        if self._durable == self._appended and self._syncing is None:
             return
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.append((target, waiter))
-        if self._syncer is None or self._syncer.done():
-            self._syncer = asyncio.create_task(self._sync_until_idle())
-        await waiter
-        if self._durable < target:
-            self._require_usable()
+        answer: asyncio.Future[DiskFailed | None] = self._loop.create_future()
+        self.start_sync(lambda error: None if answer.done() else answer.set_result(error))
+        if (error := await answer) is not None:
+            raise error
+
+    def start_sync(self, done: Synced) -> None:
+        """Like `sync`, but a later turn calls `done`, with the error or with None. It may append, and must not raise."""
+        self._waiters.append((self._appended, done))
+        if self._failure is not None or self._closed:
+            self._fail_waiters(self._failure or "the log was closed")
+        elif self._syncing is None and not self._rolling:
+            self._sync_next()
 
     def compact(self, index: int) -> None:
         """Remove the segments that hold no entry after `index`. A durable snapshot must cover the entries up to there.
@@ -163,8 +177,8 @@ class Wal:
         try:
             if self._failure is None:
                 await self.sync()
-            if self._syncer is not None:  # it may be creating a segment
-                await asyncio.wait([self._syncer])
+            while self._task is not None and not self._task.done():  # it may be creating a segment
+                await asyncio.wait([self._task])
             if self._failure is None and self._file is not None:
                 await self._file.sync()
                 self._close_files()
@@ -181,9 +195,9 @@ class Wal:
             return
         self._closed = True
         self._failure = self._failure or "the log was abandoned"
-        if self._syncer is not None:
-            self._syncer.cancel()
-        self._wake(None)
+        if self._task is not None:
+            self._task.cancel()
+        self._fail_waiters(self._failure)
         self._close_files()
 
     def fail(self, error: BaseException) -> DiskFailed:
@@ -195,7 +209,7 @@ class Wal:
                 f"that it had not confirmed may be lost. Repair the disk (or free space) and restart the node"
             )
             logger.error("%s", self._failure)
-        self._wake(None)
+        self._fail_waiters(self._failure)
         return DiskFailed(self._failure)
 
     def _close_files(self) -> None:
@@ -209,15 +223,11 @@ class Wal:
         if self._closed:
             raise StoreStopped("the log was closed")
 
-    def _put(self, items: list[_Item]) -> None:
-        self._appended += 1
+    def _write(self, items: list[_Item]) -> None:
+        """One `File.append`, now or as soon as the next segment exists. Raises `DiskFailed`."""
         if self._rolling:
             self._held += items
-        else:
-            self._write(items)
-
-    def _write(self, items: list[_Item]) -> None:
-        """One `File.append`. Raises `DiskFailed`."""
+            return
         assert self._file is not None
         framing, durable, offset = self._framing, self._durable_bytes, self._size
         parts: list[bytes] = []
@@ -230,56 +240,77 @@ class Wal:
             raise self.fail(error) from error
         self._size = offset
 
-    async def _sync_until_idle(self) -> None:
+    def _sync_next(self) -> None:
+        """Begin one sync for all current waiters."""
+        self._syncing = self._appended, self._size
+        self._begin_sync(self._sync_ended)
+
+    def _sync_in_task(self, done: Callable[[Exception | None], None]) -> None:
+        """`start_sync` for a file that has only `sync`."""
+
+        async def sync(file: File) -> None:
+            try:
+                await file.sync()
+            except Exception as error:  # noqa: BLE001 -- passed on
+                done(error)
+            except BaseException as error:
+                self.fail(error)
+                raise
+            else:
+                done(None)
+
+        assert self._file is not None
+        self._task = asyncio.create_task(sync(self._file), context=Context())
+
+    def _sync_ended(self, error: Exception | None) -> None:
+        """Record the sync, begin what is due next, and only then call its waiters."""
+        covered, self._syncing = self._syncing, None
+        assert covered is not None
+        if self._failure is not None or self._closed:
+            return
+        if error is not None:
+            self.fail(error)
+            return
+        served: list[Synced] = []
         try:
-            while self._waiters:
-                await self._sync_once()
-                if self._size >= self._segment_bytes:
-                    await self._begin_segment()
-        except OSError as error:
-            self.fail(error)
+            served = self._mark(*covered)
+            # The evidence that this much was synced. The kernel must have it when the waiters continue.
+            self._write([(Kind.DURABLE, self.shape.last, self.shape.last_term, b"")])
         except DiskFailed:
-            pass  # `fail` has notified the waiters
-        except BaseException as error:
-            self.fail(error)
-            raise
-        finally:
-            self._syncer = None
+            pass  # the other waiters get the error
+        else:
+            if self._size >= self._segment_bytes:
+                self._task = asyncio.create_task(self._roll(self._seal(), self._appended), context=Context())
+            elif self._waiters:
+                self._sync_next()
+        for done in served:
+            done(None)
 
-    async def _sync_once(self) -> None:
-        """One sync for all current waiters. Raises `OSError`, `DiskFailed`."""
-        await self._sync_segment()
-        # The evidence that this much was synced. The kernel must have it when the callers continue. It does, because
-        # `_wake` lets them run in the next turn of the loop.
-        self._write([(Kind.DURABLE, self.shape.last, self.shape.last_term, b"")])
+    def _mark(self, appended: int, size_bytes: int) -> list[Synced]:
+        """Record how far the segment is synced. Returns the waiters that this satisfies. Raises `DiskFailed`."""
+        assert self._marks is not None
+        self.syncs += 1
+        try:
+            self._marks.append(encode_mark(self._framing, size_bytes))
+        except OSError as error:
+            raise self.fail(error) from error
+        self._durable, self._durable_bytes = appended, size_bytes
+        served = []
+        while self._waiters and self._waiters[0][0] <= appended:
+            served.append(self._waiters.popleft()[1])
+        return served
 
-    async def _sync_segment(self) -> None:
-        """Sync what was written so far, record how far that is, and wake its waiters. Raises `OSError`."""
-        assert self._file is not None and self._marks is not None
-        appended, size = self._appended, self._size
-        await self._file.sync()
-        self._synced()
-        self._marks.append(encode_mark(self._framing, size))
-        self._durable, self._durable_bytes = appended, size
-        self._wake(appended)
+    def _fail_waiters(self, failure: str) -> None:
+        while self._waiters:
+            self._loop.call_soon(self._waiters.popleft()[1], DiskFailed(failure), context=Context())
 
     def _synced(self) -> None:
         self.syncs += 1
 
-    def _wake(self, durable: int | None) -> None:
-        """Wake the waiters whose appends are covered; with None, all of them."""
-        waiting: list[tuple[int, asyncio.Future[None]]] = []
-        for target, waiter in self._waiters:
-            if durable is not None and target > durable:
-                waiting.append((target, waiter))
-            elif not waiter.done():
-                waiter.set_result(None)
-        self._waiters = waiting
-
-    async def _begin_segment(self) -> None:
-        """Seal the current segment and begin the next one. Raises `OSError`, `DiskFailed`."""
+    def _seal(self) -> SegmentHeader:
+        """Append nothing more to the current segment. Returns the header of the next one."""
         self._rolling = True
-        header = SegmentHeader(
+        return SegmentHeader(
             self._number + 1,
             self._open_count,
             self._hard_state,
@@ -287,12 +318,32 @@ class Wal:
             self.shape.last_term,
             self._size,
         )
-        if self._file is not None:
-            await self._sync_segment()
+
+    async def _roll(self, header: SegmentHeader, appended: int) -> None:
+        """Sync the sealed segment, which holds the first `appended` appends, and continue in the next one."""
+        assert self._file is not None
+        try:
+            await self._file.sync()
+            for done in self._mark(appended, self._size):
+                done(None)
+            self._require_usable()
             self._close_files()
             self._sealed.append(SealedSegment(self._number, header.last_index, self._size))
+            await self._begin_segment(header)
+        except (OSError, DiskFailed, StoreStopped) as error:
+            self.fail(error)
+        except BaseException as error:
+            self.fail(error)
+            raise
+        else:
+            if self._waiters:
+                self._sync_next()
+
+    async def _begin_segment(self, header: SegmentHeader) -> None:
+        """Raises `OSError`, `DiskFailed`."""
         path = segment_path(header.number)
         file = self._file = await self._disk.create(path)
+        self._begin_sync = getattr(file, "start_sync", self._sync_in_task)
         start = encode_start(self._dir_id, header)
         file.append(start)
         await file.sync()

@@ -15,6 +15,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TypeVar
@@ -31,6 +32,7 @@ else:
 log = logging.getLogger("quorate.disk")
 
 T = TypeVar("T")
+Done = Callable[[Exception | None], object]
 
 SYNC_LOOKS = 10  # checks without any response, spread over `SYNC_LIMIT_S`, after which a disk has failed
 CLOSE_LIMIT_S = 1.0  # for which closing a disk may block the loop
@@ -82,18 +84,27 @@ class DiskThread:
         self._space = space
         self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._waiting: dict[asyncio.Future[None], None] = {}  # in the order of the requests
+        self._waiting: dict[int, Done] = {}  # by the number of the request
+        self._numbers = count()
         self._timer: asyncio.TimerHandle | None = None
         self._looks = 0  # checks since the last response of the disk
         self._end = weakref.finalize(self, self._jobs.put, None)
 
     async def run(self, work: Callable[[], object]) -> None:
         """Run `work()` on the thread and wait for it. Raises what it raises, and `OSError` if the disk hangs."""
-        if self._looks >= SYNC_LOOKS:
-            raise _no_answer()
+        answer: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        self.start(work, lambda error: None if answer.done() else answer.set_result(error))
+        if (error := await answer) is not None:
+            raise error
+
+    def start(self, work: Callable[[], object], done: Done) -> None:
+        """Run `work()` on the thread. In a later turn, the loop calls `done` with what `run` would raise, or with None."""
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[None] = loop.create_future()
-        self._waiting[answer] = None
+        if self._looks >= SYNC_LOOKS:
+            loop.call_soon(done, _no_answer())
+            return
+        number = next(self._numbers)
+        self._waiting[number] = done
         if self._timer is None:
             self._timer = loop.call_later(SYNC_LIMIT_S / SYNC_LOOKS, self._look, loop)
 
@@ -101,13 +112,14 @@ class DiskThread:
             error: Exception | None = None
             try:
                 work()
-            except Exception as raised:  # noqa: BLE001 -- raised in the caller
+            except Exception as raised:  # noqa: BLE001 -- passed to the caller
                 error = raised
-            with suppress(RuntimeError):  # the loop is closed, so there is no caller left
-                loop.call_soon_threadsafe(self._answered, answer, error)
+            try:  # noqa: SIM105 -- `suppress` would hold the interpreter's lock for longer while the loop wakes up
+                loop.call_soon_threadsafe(self._answered, number, error)
+            except RuntimeError:  # the loop is closed, so there is no caller left
+                pass
 
         self.post(job)
-        await answer
 
     def post(self, job: Callable[[], object]) -> None:
         """Run `job` after all earlier requests, without waiting for it."""
@@ -124,15 +136,10 @@ class DiskThread:
         if self._thread is not None and self._looks < SYNC_LOOKS:
             self._thread.join(CLOSE_LIMIT_S)
 
-    def _answered(self, answer: asyncio.Future[None], error: Exception | None) -> None:
+    def _answered(self, number: int, error: Exception | None) -> None:
         self._looks = 0
-        self._waiting.pop(answer, None)
-        if answer.done():
-            return
-        if error is None:
-            answer.set_result(None)
-        else:
-            answer.set_exception(error)
+        if (done := self._waiting.pop(number, None)) is not None:
+            done(error)
 
     def _look(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer = None
@@ -143,9 +150,8 @@ class DiskThread:
             self._timer = loop.call_later(SYNC_LIMIT_S / SYNC_LOOKS, self._look, loop)
             return
         waiting, self._waiting = self._waiting, {}
-        for answer in waiting:
-            if not answer.done():
-                answer.set_exception(_no_answer())
+        for done in waiting.values():
+            loop.call_soon(done, _no_answer())
 
 
 def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None], space: FreeSpace | None) -> None:
@@ -158,8 +164,10 @@ def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None], space: FreeSpace |
             continue
         if job is None:
             return
-        with suppress(OSError):  # only of jobs without a caller, which close files
+        try:
             job()
+        except OSError:  # only of jobs without a caller, which close files
+            continue
 
 
 def _no_answer() -> OSError:
@@ -241,11 +249,11 @@ class RealFile:
         os.ftruncate(self._fd, size_bytes)
 
     async def sync(self) -> None:
-        if self._fd < 0:
-            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        whole, self._cut = self._cut, False
-        self._asked += 1
-        await self._thread.run(partial(self._sync, self._fd, whole))
+        await self._thread.run(self._sync_job())
+
+    def start_sync(self, done: Done) -> None:
+        """Like `sync`, but without a task: in a later turn, the loop calls `done` with the error, or with None."""
+        self._thread.start(self._sync_job(), done)
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -255,6 +263,13 @@ class RealFile:
             self._descriptors.close(fd)
         else:  # a sync whose caller was cancelled still uses it: close it later, so that its number is not reused yet
             self._thread.post(partial(self._descriptors.close, fd))
+
+    def _sync_job(self) -> Callable[[], None]:
+        if self._fd < 0:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        whole, self._cut = self._cut, False
+        self._asked += 1
+        return partial(self._sync, self._fd, whole)
 
     def _sync(self, fd: int, whole: bool) -> None:
         try:

@@ -25,9 +25,8 @@ from quorate.consensus.raft.types import (
     TermRun,
 )
 from quorate.consensus.storage.datadir import DataDir, open_data_dir
-from quorate.consensus.storage.records import pack
 from quorate.consensus.storage.storage import RaftStorage
-from quorate.core import Disk
+from quorate.core import Disk, pack
 from quorate.jepsen_like.simulation.disk import SimDisk
 from tests.support import SeededEntropy
 
