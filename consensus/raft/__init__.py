@@ -9,7 +9,7 @@ Duties of the shell, in order
 
 1. Start: read term, vote, snapshot and log from disk, restore the state machine from the snapshot, and create
    `Raft(config, recovered, rng, now)`. The commit index is not on disk; the leader sends it.
-2. After every call below, call `ready(now)` until it returns None. For each `Ready`, in order:
+2. After one or more of the calls below, call `ready(now)`. If it returns a `Ready`, in order:
    a. Write `hard_state`, then `snapshot` (which drops the log on disk), then `entries` (replacing what is there from
       their first index on), and start to make that durable. There is no need to wait: later Readies may be written
       behind it and share one sync.

@@ -81,6 +81,8 @@ class Core(ABC):
         self, config: RaftConfig, recovered: Recovered, rng: Callable[[], float], now: float
     ) -> None:
         """`rng` returns floats in [0, 1). Raises `ValueError` if the recovered state contradicts itself."""
+        self.id = config.id
+        self.role = Role.FOLLOWER
         self._config = config
         self._rng = rng
         self._journal = Journal(recovered, config.configuration)
@@ -97,10 +99,6 @@ class Core(ABC):
     # -- facts ---------------------------------------------------------------------------------------------
 
     @property
-    def id(self) -> NodeId:
-        return self._config.id
-
-    @property
     def term(self) -> int:
         return self._journal.term
 
@@ -108,10 +106,6 @@ class Core(ABC):
     def vote(self) -> NodeId | None:
         """The candidate that it voted for in its term, durable or not."""
         return self._journal.vote
-
-    @property
-    @abstractmethod
-    def role(self) -> Role: ...
 
     @property
     def leader(self) -> NodeId | None:
@@ -292,20 +286,25 @@ class Core(ABC):
     # -- work for the shell, and its reports ---------------------------------------------------------------
 
     def ready(self, now: float) -> Ready | None:
-        """The next work for the shell, or None. Call it after every other call, until it returns None."""
+        """All the work that the calls since the last `ready` have caused, or None if there is none."""
         if not self._fresh:
             return None
         self._fresh = False
         journal = self._journal
         if self.role is Role.LEADER:
-            self._send(now)
+            self._send(now)  # in which it may step down
+        leads = self.role is Role.LEADER
+        leader = self.id if leads else self._follower.leader_in_reach
+        offered = None if leads else self._follower.take_offer()
         write_seq, hard_state, snapshot, entries = journal.take_write()
-        messages = journal.take_messages()
-        committed = journal.take_committed()
+        messages = journal.take_messages() if journal.outbox else ()
+        committed = journal.take_committed() if journal.commit_index > journal.handed_index else None
         reads, self._confirmed_reads = self._confirmed_reads, []
         failed_reads, self._failed_reads = self._failed_reads, []
-        status, offered = self._take_status(), self._follower.take_offer()
-        if not (write_seq or messages or committed or reads or failed_reads or status or offered):
+        status, told = None, self._told
+        if self.role is not told.role or journal.term != told.term or leader != told.leader:
+            status = self._told = Status(self.role, journal.term, leader)
+        if committed is None and not (write_seq or messages or reads or failed_reads or status or offered):
             return None
         return Ready(
             write_seq,
@@ -383,14 +382,6 @@ class Core(ABC):
     def _leading(self) -> Leadership:
         """What this replica has while it leads. Raises `ProposalRefused` if it does not."""
 
-    def _take_status(self) -> Status | None:
-        """Role, term and leader, if one of them has changed since the last report."""
-        told, role, leader = self._told, self.role, self.leader
-        if role is told.role and self.term == told.term and leader == told.leader:
-            return None
-        self._told = Status(role, self.term, leader)
-        return self._told
-
     @abstractmethod
     def _follow_in(self, term: int, now: float) -> None:
         """Become a follower in a later term."""
@@ -400,7 +391,7 @@ class Core(ABC):
         if sender == self.id or self._out_of_reach(message):
             self._violations += 1
             return False
-        if message.term > self.term + TERM_STEP_LIMIT:
+        if message.term > self._journal.term + TERM_STEP_LIMIT:
             self._follow_in(self.term + TERM_STEP_LIMIT, now)
             return False
         return True
@@ -409,7 +400,7 @@ class Core(ABC):
         """Whether no cluster can have reached this term, or the index of this snapshot."""
         if isinstance(message, SnapshotChunk) and message.meta.index > self.last_index + INDEX_LEAD_LIMIT:
             return True
-        return message.term > self.term + TERM_LEAD_LIMIT
+        return message.term > self._journal.term + TERM_LEAD_LIMIT
 
     def _may_lead(self) -> bool:
         """Whether it is a voter, or was one before a change that may not be committed.

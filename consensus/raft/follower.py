@@ -62,18 +62,20 @@ class Follower:
         self._incoming: Incoming | None = None
         self._offer: Offer | None = None
         self.leader: NodeId | None = None
+        self.leader_in_reach: NodeId | None = None  # the same, but None while it is unreachable
         self.contact = OUT_OF_REACH  # when the leader was last heard of
         self.verified_index = 0
         self.violations = 0
         self.contradicted = False
 
-    @property
-    def leader_in_reach(self) -> NodeId | None:
-        return self.leader if self.contact > OUT_OF_REACH else None
+    def heard(self, leader: NodeId, now: float) -> None:
+        """A message of this term's leader has arrived."""
+        self.leader = self.leader_in_reach = leader
+        self.contact = now
 
     def lose_contact(self) -> None:
         """The leader is unreachable. This replica does not stick to it until it hears from it again."""
-        self.contact = OUT_OF_REACH
+        self.leader_in_reach, self.contact = None, OUT_OF_REACH
 
     def handle_append(self, sender: NodeId, message: AppendRequest) -> None:
         journal, log, entries = self._journal, self._journal.log, message.entries
@@ -83,7 +85,8 @@ class Follower:
             journal.send(sender, AppendReply(message.term, message.round, False, hint_index, hint_term))
             return
         new_index = log.first_difference(entries, max(entries.first_index, log.base_index))
-        if new_index <= entries.last_index:
+        last_index = entries.last_index
+        if new_index <= last_index:
             if new_index <= max(journal.commit_index, self.verified_index):
                 self.violations += 1  # no leader replaces a committed entry, or one of its own
                 self.contradicted = not self.verified_index
@@ -93,8 +96,8 @@ class Follower:
             except ValueError:  # a configuration that no leader can have written
                 self.violations += 1
                 return
-        self._verified(entries.last_index, message.commit_index)
-        self._acknowledge(sender, message.round, entries.last_index)
+        self._verified(last_index, message.commit_index)
+        self._acknowledge(sender, message.round, last_index)
 
     def handle_heartbeat(self, sender: NodeId, message: Heartbeat, clock_ms: int = 0) -> None:
         self._verified(self.verified_index, message.commit_index)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from .log import Log
 from .membership import Membership, configurations_in, encode_configuration
-from .messages import Message
+from .messages import AppendReply, Message
 from .types import Configuration, EntryBatch, HardState, NodeId, Recovered, Snapshot
 
 
@@ -41,17 +41,6 @@ class Stall:
         return self._looks
 
 
-class _Write:
-    """A write in progress, and the last index of the log, as the log is now, that it makes durable."""
-
-    __slots__ = ("last_index", "seq", "term")
-
-    def __init__(self, seq: int, term: int, last_index: int) -> None:
-        self.seq = seq
-        self.term = term
-        self.last_index = last_index
-
-
 class Journal:
     """The state of a replica that outlives its process, and the messages that wait until it is durable."""
 
@@ -73,7 +62,9 @@ class Journal:
         self.commit_index = base  # not kept on disk: the next leader sends it
         self.durable_index = self.log.last_index
         self.durable_term = self.term
-        self._handed_index = base
+        self.handed_index = (
+            base  # the last entry that was handed out for applying, or is in a snapshot that was
+        )
         self.applied_index = base  # as reported by the shell
         self._written_index = self.log.last_index
         self._written_state = recovered.hard_state
@@ -82,15 +73,16 @@ class Journal:
         self._write_seq = 0
         self._persisted_seq = 0
         self.disk_steps = 0  # see `Core.disk_worked`
-        self._writes: deque[_Write] = deque()
+        # The writes in progress: number, term, and the last index of the log, as it is now, that each makes durable.
+        self._writes: deque[tuple[int, int, int]] = deque()
         self._held: deque[tuple[int, NodeId, Message]] = deque()
-        self._outbox: list[tuple[NodeId, Message]] = []
+        self.outbox: list[tuple[NodeId, Message]] = []
 
     # -- messages ------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, message: Message) -> None:
         """Send a message that promises nothing, or only what is durable already."""
-        self._outbox.append((to, message))
+        self.outbox.append((to, message))
 
     def send_when_durable(self, to: NodeId, message: Message) -> None:
         """Send a message when all changes so far are durable."""
@@ -98,17 +90,17 @@ class Journal:
         if seq > self._persisted_seq:
             self._held.append((seq, to, message))
         else:
-            self._outbox.append((to, message))
+            self.outbox.append((to, message))
 
     def acknowledge(self, to: NodeId, message: Message, index: int) -> None:
         """Send a message that promises the log up to `index`, and this term, when both are durable."""
         if index <= self.durable_index and self.durable_term == self.term:
-            self._outbox.append((to, message))
+            self.outbox.append((to, message))
         else:
             self.send_when_durable(to, message)
 
     def take_messages(self) -> Sequence[tuple[NodeId, Message]]:
-        messages, self._outbox = self._outbox, []
+        messages, self.outbox = self.outbox, []
         return messages
 
     # -- changes -------------------------------------------------------------------------------------------
@@ -149,7 +141,8 @@ class Journal:
             self.membership.truncate(first_index)
             self._forget_from(first_index)
         self.log.append_batch(batch, first_index)
-        self.membership.add(configurations)
+        if configurations:
+            self.membership.add(configurations)
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the whole log with a snapshot."""
@@ -159,7 +152,7 @@ class Journal:
         self.log.reset(meta.index, meta.term)
         self.membership.reset(meta.index, meta.configuration)
         self.snapshot = self._unwritten_snapshot = snapshot
-        self.commit_index = self._handed_index = self._written_index = meta.index
+        self.commit_index = self.handed_index = self._written_index = meta.index
 
     def commit_to(self, index: int) -> bool:
         """Everything up to `index` is committed. Returns True if this was not known."""
@@ -186,7 +179,7 @@ class Journal:
         meta = snapshot.meta
         if self.snapshot is not None and meta.index <= self.snapshot.meta.index:
             return
-        if meta.index > min(self._handed_index, self.durable_index):
+        if meta.index > min(self.handed_index, self.durable_index):
             raise ValueError(f"a snapshot of entry {meta.index}, which has not been applied")
         if self.log.term_at(meta.index) != meta.term:
             raise ValueError(f"entry {meta.index} is not of term {meta.term}")
@@ -207,56 +200,50 @@ class Journal:
 
     def take_write(self) -> tuple[int, HardState | None, Snapshot | None, EntryBatch | None]:
         """What has changed since the last call, and the number of this write (0: nothing has changed)."""
-        if not self._changed():
-            return 0, None, None, None
-        state = HardState(self.term, self.vote)
-        hard_state = state if state != self._written_state else None
+        hard_state = entries = None
+        if self.term != self._written_state.term or self.vote != self._written_state.vote:
+            hard_state = self._written_state = HardState(self.term, self.vote)
         snapshot, self._unwritten_snapshot = self._unwritten_snapshot, None
-        entries = None
         if self._written_index < self.log.last_index:
             entries = self.log.batch(self._written_index + 1, self.log.last_index)
+        elif hard_state is None and snapshot is None:
+            return 0, None, None, None
         self._write_seq += 1
-        self._written_state = state
         self._written_index = self.log.last_index
-        self._writes.append(_Write(self._write_seq, self.term, self.log.last_index))
+        self._writes.append((self._write_seq, self.term, self.log.last_index))
         return self._write_seq, hard_state, snapshot, entries
 
     def persisted(self, write_seq: int, own_id: NodeId) -> list[Message]:
         """All writes up to `write_seq` are durable. Releases held messages; returns those that are for `own_id`."""
         if write_seq > self._write_seq:
             raise ValueError(f"write {write_seq} is durable, but {self._write_seq} was the last")
-        while self._writes and self._writes[0].seq <= write_seq:
-            write = self._writes.popleft()
-            self._persisted_seq = write.seq
-            self.durable_term = write.term
-            self.durable_index = max(self.durable_index, write.last_index)
+        while self._writes and self._writes[0][0] <= write_seq:
+            self._persisted_seq, self.durable_term, last_index = self._writes.popleft()
+            self.durable_index = max(self.durable_index, last_index)
         to_self = []
         while self._held and self._held[0][0] <= self._persisted_seq:
             _, to, message = self._held.popleft()
             if to == own_id:
                 to_self.append(message)
+            elif self.outbox and _supersedes(to, message, *self.outbox[-1]):
+                self.outbox[-1] = to, message
             else:
-                self._outbox.append((to, message))
+                self.outbox.append((to, message))
         return to_self
 
     def take_committed(self) -> EntryBatch | None:
         """Entries that can be applied and were not handed out before."""
         last_index = min(self.commit_index, self.durable_index)
-        if last_index <= self._handed_index:
+        if last_index <= self.handed_index:
             return None
-        batch = self.log.batch(self._handed_index + 1, last_index)
-        self._handed_index = last_index
+        batch = self.log.batch(self.handed_index + 1, last_index)
+        self.handed_index = last_index
         return batch
 
     @property
     def awaited(self) -> int:
         """For `Stall`: 0 when all writes are durable, else a number that grows whenever the disk completes something."""
-        return self._writes[0].seq + self.disk_steps if self._writes else 0
-
-    @property
-    def handed_index(self) -> int:
-        """Last entry that was handed out for applying, or is in a snapshot that was."""
-        return self._handed_index
+        return self._writes[0][0] + self.disk_steps if self._writes else 0
 
     def _changed(self) -> bool:
         return (
@@ -270,15 +257,25 @@ class Journal:
         """From `first_index` on, what is durable or being written no longer matches the log."""
         self.durable_index = min(self.durable_index, first_index - 1)
         self._written_index = min(self._written_index, first_index - 1)
-        for write in self._writes:
-            write.last_index = min(write.last_index, first_index - 1)
+        self._writes = deque((seq, term, min(last, first_index - 1)) for seq, term, last in self._writes)
 
     def check(self) -> None:
         """Assert the invariants."""
         log = self.log
-        assert log.base_index <= self._handed_index <= self.commit_index <= log.last_index
+        assert log.base_index <= self.handed_index <= self.commit_index <= log.last_index
         assert self._written_index <= log.last_index and self.durable_index <= log.last_index
         assert log.last_term <= self.term and self.durable_term <= self.term
+
+
+def _supersedes(to: NodeId, message: Message, earlier_to: NodeId, earlier: Message) -> bool:
+    """Whether an acknowledgement says all that an earlier one does. One sync often covers several messages of the leader."""
+    return (
+        isinstance(message, AppendReply)
+        and isinstance(earlier, AppendReply)
+        and (to, message.term, message.success, earlier.success) == (earlier_to, earlier.term, True, True)
+        and message.index >= earlier.index
+        and message.round >= earlier.round
+    )
 
 
 def _recovered_log(recovered: Recovered) -> tuple[Log, bool]:

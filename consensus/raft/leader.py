@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from math import ceil, inf
+from operator import attrgetter
 
 from .config import RaftConfig
 from .core import Patience
@@ -42,6 +43,8 @@ LAG_PATIENCE = 4
 
 LAG_MEMORY = 600
 """A leader that lags steps down, unless it has already lagged within this many election timeouts."""
+
+_MATCH_INDEX = attrgetter("match_index")
 
 
 class LagMemory:
@@ -106,6 +109,8 @@ class Leader:
         self._uncommitted_bytes = journal.log.size_bytes(journal.commit_index + 1, journal.log.last_index)
         # Entries of earlier terms are committed with the first one of this term (paper 5.4.2, 8).
         self._term_start = journal.append([b""])
+        self.deadline = now
+        """When `tick` should be called next. Replies do not postpone it, so it may be earlier than necessary."""
 
     # -- requests of the shell -----------------------------------------------------------------------------
 
@@ -129,6 +134,7 @@ class Leader:
         if target != self._config.id:
             self._change = None
             self.transfer = Transfer(target, now + self._config.election_s)
+            self._plan_tick()
 
     def change(self, target: Configuration, now: float, lost: frozenset[NodeId]) -> Change:
         """See `Raft.change`."""
@@ -160,15 +166,15 @@ class Leader:
             self._reconfigure(target, now)
         return Change(target, begun=True)
 
-    def _maybe_change(self, acked: dict[NodeId, int]) -> None:
+    def _maybe_change(self, change: Change) -> None:
         """Begin the requested change of voters if they have just shown that they can commit it.
 
         A joint configuration is in force immediately, and only its commit ends it. If it began while a majority was
         unreachable, the group could do nothing until that majority returned.
         """
-        change = self._change
-        if change is None or change.withdrawn:
+        if change.withdrawn:
             return
+        acked = self._acknowledged()
         members, target = self._journal.membership.current, change.target
         joint = Configuration(members.voters, target.voters)
         acked |= dict.fromkeys(change.lost, 0)
@@ -198,6 +204,7 @@ class Leader:
             del self.peers[gone]
         for new in sorted(others - self.peers.keys()):
             self.peers[new] = Progress(new, index + 1, now)
+        self._plan_tick()
 
     def unreachable(self, peer: NodeId) -> None:
         """The connection to `peer` broke, so messages in flight may be lost."""
@@ -209,9 +216,9 @@ class Leader:
 
     # -- time ----------------------------------------------------------------------------------------------
 
-    def deadline(self) -> float:
+    def _plan_tick(self) -> None:
         deadline = min(self._heartbeat_at, self._step_down_at(self._heartbeat_at))
-        return min(deadline, self.transfer.deadline) if self.transfer else deadline
+        self.deadline = min(deadline, self.transfer.deadline) if self.transfer else deadline
 
     def tick(self, now: float) -> bool:
         """Do what is due. Returns False if this replica must step down.
@@ -235,6 +242,7 @@ class Leader:
             self.transfer = None
         if self._change is not None and now >= self._change.asked_at + self._config.election_s:
             self._change = None  # the new voters may be gone
+        self._plan_tick()
         return True
 
     def _step_down_at(self, now: float) -> float:
@@ -288,10 +296,11 @@ class Leader:
         assert self._journal.durable_term == self._journal.term, "a leader's term is durable before it leads"
         self.round += 1
         heartbeat, self._heartbeat_due = self._heartbeat_due, False
-        if self.reads.wants_round() and self._journal.commit_index >= self._term_start:
-            self.reads.begin_round(self.round, self._journal.commit_index)
+        reads = self.reads
+        if reads.waiting and reads.wants_round() and self._journal.commit_index >= self._term_start:
+            reads.begin_round(self.round, self._journal.commit_index)
             self._confirm_reads()  # a single replica is a quorum
-            heartbeat = heartbeat or self.reads.pending()
+            heartbeat = heartbeat or bool(reads.rounds)
         shared: dict[tuple[int, bool], AppendRequest] = {}
         for peer, progress in self.peers.items():
             if progress.state is not PeerState.SNAPSHOT:
@@ -304,8 +313,8 @@ class Leader:
 
     def _send_entries(self, progress: Progress, shared: dict[tuple[int, bool], AppendRequest]) -> None:
         journal, config = self._journal, self._config
-        while progress.nudge or progress.may_send(journal.log, config):
-            empty = not progress.may_send(journal.log, config)
+        while (room := progress.may_send(journal.log, config)) or progress.nudge:
+            empty = not room
             key = progress.next_index, empty
             if key not in shared:
                 message = self._append_request(progress.next_index, empty)
@@ -371,7 +380,7 @@ class Leader:
         if message.success:
             if progress.maybe_match(message.index):
                 self.maybe_commit()
-            known = self._journal.log.term_at(progress.match_index) is not None
+            known = progress.match_index >= self._journal.log.base_index
             if known and progress.state is not PeerState.REPLICATE:
                 progress.become_replicate(self.round)
         elif message.round >= progress.fresh_round:
@@ -401,7 +410,7 @@ class Leader:
         """Process a reply to a heartbeat sent after the last entries. If those are unanswered, they may be lost."""
         progress.applied_index = max(progress.applied_index, message.applied_index)
         if self._change is not None:
-            self._maybe_change(self._acknowledged())
+            self._maybe_change(self._change)
         if not progress.asked_round < message.round:
             return
         match progress.state:
@@ -447,22 +456,23 @@ class Leader:
             self._change = None  # this voter replies, so it has not lost its disk
         if round_ > progress.acked_round:
             progress.acked_round = round_
-            if self.reads.pending():
+            if self.reads.rounds:
                 self._confirm_reads()
 
     def maybe_commit(self) -> None:
         """Commit what a quorum has made durable, if the last such entry is of this term (Raft paper 5.4.2)."""
         journal = self._journal
-        acked = self._acknowledged()
-        index = committed_index(journal.membership.current, acked)
+        index = quorum_value(journal.membership.current, self._acknowledged(), 0)
         before = journal.commit_index
-        if index > before and journal.log.term_at(index) == journal.term and journal.commit_to(index):
+        if index >= self._term_start and journal.commit_to(index):
             self._uncommitted_bytes -= journal.log.size_bytes(before + 1, index)
-            self._maybe_leave_joint()
-        self._maybe_change(acked)
+            if journal.membership.current.outgoing:
+                self._maybe_leave_joint()
+        if self._change is not None:
+            self._maybe_change(self._change)
 
     def _acknowledged(self) -> dict[NodeId, int]:
-        acked = {peer: progress.match_index for peer, progress in self.peers.items()}
+        acked = dict(zip(self.peers, map(_MATCH_INDEX, self.peers.values()), strict=True))
         acked[self._config.id] = self._journal.durable_index
         return acked
 

@@ -3,6 +3,9 @@
 Only `Journal` changes it. `base_index` is the index of the last entry that is no longer held (0 at first). Its term is
 still known, because the entry after it is checked against it. Terms never decrease along the log. Nothing here loops
 over entries in Python: slices, `sum(map(len, ...))` and bisection over the few runs do all the work.
+
+The same entries are usually sent, written, applied and passed to members. So the latest batch is kept, and all of these
+share it.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,7 +18,16 @@ from .types import EntryBatch, TermRun
 class Log:
     """Entries `first_index` to `last_index` of a replica. Some of them may not be durable yet."""
 
-    __slots__ = ("_data", "_starts", "_terms", "base_index", "base_term", "last_index")
+    __slots__ = (
+        "_data",
+        "_latest",
+        "_starts",
+        "_terms",
+        "base_index",
+        "base_term",
+        "last_index",
+        "last_term",
+    )
 
     def __init__(self, base_index: int = 0, base_term: int = 0) -> None:
         self.reset(base_index, base_term)
@@ -25,6 +37,8 @@ class Log:
         self.base_index = base_index
         self.base_term = base_term
         self.last_index = base_index
+        self.last_term = base_term  # of the last entry, held or not
+        self._latest: EntryBatch | None = None
         self._data: list[bytes] = []
         self._starts: list[int] = []  # first index of each run of one term
         self._terms: list[int] = []
@@ -33,11 +47,6 @@ class Log:
     def first_index(self) -> int:
         """Index of the first entry that is held (`last_index + 1` if none is)."""
         return self.base_index + 1
-
-    @property
-    def last_term(self) -> int:
-        """Term of the last entry, held or not."""
-        return self._terms[-1] if self._terms else self.base_term
 
     def term_at(self, index: int) -> int | None:
         """Term of an entry, or None if it is not known (compacted away, or beyond the end)."""
@@ -57,6 +66,7 @@ class Log:
         if data and (not self._terms or self._terms[-1] != term):
             self._starts.append(self.last_index + 1)
             self._terms.append(term)
+            self.last_term = term
         self._data.extend(data)
         self.last_index += len(data)
 
@@ -71,9 +81,10 @@ class Log:
                 assert run.term >= self.last_term, f"term {run.term} after {self.last_term}"
                 self._starts.append(max(index, first_index))
                 self._terms.append(run.term)
+                self.last_term = run.term
             index = end
         self._data.extend(batch.data[skip:] if skip else batch.data)
-        self.last_index = batch.last_index
+        self.last_index = self.base_index + len(self._data)
 
     def truncate(self, first_index: int) -> None:
         """Remove the entries from `first_index` on."""
@@ -82,6 +93,8 @@ class Log:
         keep = bisect_left(self._starts, first_index)
         del self._starts[keep:], self._terms[keep:]
         self.last_index = self.base_index + len(self._data)
+        self.last_term = self._terms[-1] if self._terms else self.base_term
+        self._latest = None
 
     def compact(self, index: int) -> None:
         """Drop the entries up to `index`, which must be held (or be the base already)."""
@@ -97,6 +110,7 @@ class Log:
         del self._data[: index - self.base_index]
         self.base_index = index
         self.base_term = term
+        self._latest = None
 
     def trailing(self, index: int, max_entries: int, max_bytes: int) -> int:
         """Where to compact for a snapshot at `index`, if at most so many entries and bytes may stay before it."""
@@ -107,17 +121,21 @@ class Log:
     def batch(self, first_index: int, last_index: int) -> EntryBatch:
         """Entries `first_index` to `last_index`, all of which must be held."""
         assert self.base_index < first_index and last_index <= self.last_index
-        offset = first_index - self.base_index - 1
-        data = self._data[offset : offset + last_index - first_index + 1]
-        return EntryBatch(first_index, self._runs(first_index, last_index), data)
+        latest, count = self._latest, last_index - first_index + 1
+        if latest is None or latest.first_index != first_index or len(latest.data) != count:
+            offset = first_index - self.base_index - 1
+            data = self._data[offset : offset + count]
+            latest = self._latest = EntryBatch(first_index, self._runs(first_index, last_index), data)
+        return latest
 
     def batch_within(self, first_index: int, max_entries: int, max_bytes: int) -> EntryBatch:
         """As many entries from `first_index` on as the limits allow, but at least one if there is one."""
         offset = first_index - self.base_index - 1
         data = self._data[offset : offset + max_entries]
+        count = len(data)
         if sum(map(len, data)) > max_bytes:
-            del data[max(1, bisect_right(list(accumulate(map(len, data))), max_bytes)) :]
-        return EntryBatch(first_index, self._runs(first_index, first_index + len(data) - 1), data)
+            count = max(1, bisect_right(list(accumulate(map(len, data))), max_bytes))
+        return self.batch(first_index, first_index + count - 1)
 
     def size_bytes(self, first_index: int, last_index: int) -> int:
         """Bytes of data in the entries `first_index` to `last_index`."""

@@ -12,6 +12,7 @@ set of a plain configuration has no effect.
 import sys
 from collections.abc import Mapping, Sequence
 from enum import Enum
+from itertools import repeat
 from typing import Final, TypeVar
 
 from quorate.core import DecodeError, pack, unpack
@@ -74,7 +75,7 @@ def vote_result(configuration: Configuration, votes: Mapping[NodeId, bool]) -> V
 
 
 def _majority_value(voters: frozenset[NodeId], values: Mapping[NodeId, Value], missing: Value) -> Value:
-    ordered = sorted([values.get(voter, missing) for voter in voters], reverse=True)
+    ordered = sorted(map(values.get, voters, repeat(missing)), reverse=True)
     return ordered[len(voters) // 2]
 
 
@@ -123,6 +124,8 @@ def read_ids(value: object) -> frozenset[NodeId]:
 
 def configurations_in(batch: EntryBatch, first_index: int) -> list[tuple[int, Configuration]]:
     """The configurations among the entries from `first_index` on, with their indexes. Raises `ValueError`."""
+    if not batch.data or max(batch.data) < CONFIGURATION_MARK:  # the usual case, without a loop in Python
+        return []
     start = batch.first_index
     return [
         (index, decode_configuration(entry))
@@ -132,22 +135,15 @@ def configurations_in(batch: EntryBatch, first_index: int) -> list[tuple[int, Co
 
 
 class Membership:
-    """The configurations in force from some index on, oldest first. The last one is current."""
+    """The configurations in force from some index on, oldest first. The last one is `current`.
 
-    __slots__ = ("_known",)
+    `index` is that of the entry that put `current` in force; 0, or that of a snapshot, if no entry in the log did.
+    """
+
+    __slots__ = ("_known", "current", "index")
 
     def __init__(self, index: int, configuration: Configuration) -> None:
         self.reset(index, configuration)
-
-    @property
-    def current(self) -> Configuration:
-        """The configuration in force."""
-        return self._known[-1][1]
-
-    @property
-    def index(self) -> int:
-        """Index of the entry that put it in force; 0, or that of a snapshot, if no entry in the log did."""
-        return self._known[-1][0]
 
     def at(self, index: int) -> Configuration | None:
         """The configuration as of an entry; None if it has been dropped."""
@@ -156,11 +152,13 @@ class Membership:
     def add(self, configurations: Sequence[tuple[int, Configuration]]) -> None:
         """Entries with these configurations were appended."""
         self._known.extend(configurations)
+        self.index, self.current = self._known[-1]
 
     def truncate(self, first_index: int) -> None:
         """The entries from `first_index` on were removed."""
         while self._known[-1][0] >= first_index:
             self._known.pop()
+        self.index, self.current = self._known[-1]
 
     def forget(self, index: int) -> None:
         """Drop the configurations that were no longer in force at `index`."""
@@ -170,3 +168,4 @@ class Membership:
     def reset(self, index: int, configuration: Configuration) -> None:
         """A snapshot replaced the log."""
         self._known: list[tuple[int, Configuration]] = [(index, configuration)]
+        self.index, self.current = index, configuration

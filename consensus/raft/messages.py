@@ -11,7 +11,8 @@ reused; a new field needs a new number.
 
 from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import TypeAlias
+from operator import attrgetter
+from typing import Any, TypeAlias
 
 from quorate.core import record
 
@@ -165,6 +166,8 @@ Message: TypeAlias = (
     | TimeoutNow
 )
 
+_TERM_AND_COUNT = attrgetter("term", "count")
+
 
 def encode(message: Message, with_clock: bool = True) -> list[object]:
     """The message as a list of integers, booleans, strings, bytes and lists.
@@ -175,7 +178,7 @@ def encode(message: Message, with_clock: bool = True) -> list[object]:
     match message:  # patterns that capture fields would take several times as long
         case AppendRequest():
             prev_index, prev_term, entries = message.prev_index, message.prev_term, message.entries
-            runs = [[run.term, run.count] for run in entries.runs]
+            runs = list(map(_TERM_AND_COUNT, entries.runs))
             return [3, term, round_, prev_index, prev_term, message.commit_index, runs, entries.data]
         case AppendReply():
             return [4, term, round_, message.success, message.index, message.hint_term]
@@ -199,121 +202,74 @@ def encode(message: Message, with_clock: bool = True) -> list[object]:
 
 def decode(values: object) -> Message:
     """Decode what `encode` has encoded. Raises `ValueError` for anything else."""
-    fields = _list(values, "message")
-    kind = _number(fields[0], "type") if fields else 0
-    if kind not in _DECODERS:
-        raise ValueError(f"unknown message type {kind}")
-    length, decoder = _DECODERS[kind]
-    if len(fields) != length:
-        raise ValueError(f"a message of type {kind} has {length} fields, not {len(fields)}")
-    return decoder(fields)
+    if not isinstance(values, _ARRAYS) or not values:
+        raise ValueError("a message must be a list that begins with its type")
+    kind, *fields = values
+    if type(kind) is not int or kind not in _LAYOUTS:
+        raise ValueError(f"unknown message type {kind!r:.30}")
+    build, types, others = _LAYOUTS[kind]
+    if len(fields) != len(types) + others:
+        raise ValueError(f"a message of type {kind} has {len(types) + others} fields, not {len(fields)}")
+    numbers = fields[: len(types)]
+    if tuple(map(type, numbers)) != types or min(numbers) < 0 or max(numbers) >= LIMIT:
+        names = ", ".join(one.__name__ for one in types)
+        raise ValueError(f"a message of type {kind} must begin with {names}, each from 0 to 2**62 - 1")
+    if not fields[0] and build is not VoteReply:  # a replica that has not entered any term can refuse a vote
+        raise ValueError("this message cannot have term 0")
+    return build(*fields)
 
 
-def _decode_vote_request(f: Sequence[object]) -> VoteRequest:
-    return VoteRequest(
-        _term(f[1]),
-        _number(f[2], "round"),
-        _number(f[3], "last_index"),
-        _number(f[4], "last_term"),
-        _flag(f[5], "pre"),
-        _flag(f[6], "transfer"),
-    )
-
-
-def _decode_vote_reply(f: Sequence[object]) -> VoteReply:
-    # A replica that has not entered any term yet can send a refusal.
-    return VoteReply(
-        _number(f[1], "term"), _number(f[2], "round"), _flag(f[3], "granted"), _flag(f[4], "pre")
-    )
-
-
-def _decode_append_request(f: Sequence[object]) -> AppendRequest:
-    term = _term(f[1])
-    prev_index, prev_term = _number(f[3], "prev_index"), _number(f[4], "prev_term")
-    data = _list(f[7], "entries")
-    if not set(map(type, data)) <= {bytes}:
-        raise ValueError("an entry must be bytes")
+def _append_request(
+    term: int, round_: int, prev_index: int, prev_term: int, commit_index: int, pairs: Any, data: Any
+) -> AppendRequest:
+    if type(pairs) not in _ARRAYS or type(data) not in _ARRAYS or not set(map(type, data)) <= {bytes}:
+        raise ValueError("entries must be a list of runs and a list of bytes")
     runs = []
-    count, low = 0, max(1, prev_term)
-    for values in _list(f[6], "runs"):
-        run = _list(values, "run")
-        if len(run) != 2:
+    total, low = 0, max(1, prev_term)
+    for pair in pairs:
+        if type(pair) not in _ARRAYS or tuple(map(type, pair)) != (int, int):
             raise ValueError("a run must be a term and a count")
-        runs.append(TermRun(_number(run[0], "term of a run"), _number(run[1], "count of a run")))
-        if not low <= runs[-1].term <= term or runs[-1].count < 1:
+        run = TermRun(*pair)
+        if not low <= run.term <= term or run.count < 1:
             raise ValueError(
-                f"a run of {runs[-1].count} entries of term {runs[-1].term} is not allowed here (terms {low} to {term})"
+                f"a run of {run.count} entries of term {run.term} is not allowed here (terms {low} to {term})"
             )
-        low = runs[-1].term + 1
-        count += runs[-1].count
-    if count != len(data):
-        raise ValueError(f"{len(data)} entries, but terms for {count}")
+        runs.append(run)
+        total, low = total + run.count, run.term + 1
+    if total != len(data):
+        raise ValueError(f"{len(data)} entries, but terms for {total}")
     if prev_term > term or (prev_index == 0) != (prev_term == 0):
         raise ValueError(f"entry {prev_index} cannot have term {prev_term} in a message of term {term}")
-    entries = EntryBatch(prev_index + 1, tuple(runs), data)  # type: ignore[arg-type] # all bytes: seen above
-    return AppendRequest(
-        term, _number(f[2], "round"), prev_index, prev_term, _number(f[5], "commit"), entries
-    )
+    entries = EntryBatch(prev_index + 1, tuple(runs), data)
+    return AppendRequest(term, round_, prev_index, prev_term, commit_index, entries)
 
 
-def _decode_append_reply(f: Sequence[object]) -> AppendReply:
-    return AppendReply(
-        _term(f[1]),
-        _number(f[2], "round"),
-        _flag(f[3], "success"),
-        _number(f[4], "index"),
-        _number(f[5], "hint_term"),
-    )
-
-
-def _decode_heartbeat(f: Sequence[object]) -> Heartbeat:
-    return Heartbeat(_term(f[1]), _number(f[2], "round"), _number(f[3], "commit_index"))
-
-
-def _decode_heartbeat_reply(f: Sequence[object]) -> HeartbeatReply:
-    commit_index, applied_index = _number(f[3], "commit_index"), _number(f[4], "applied_index")
-    clock_ms = _number(f[5], "clock_ms") if len(f) > 5 else 0
-    return HeartbeatReply(_term(f[1]), _number(f[2], "round"), commit_index, applied_index, clock_ms)
-
-
-def _decode_snapshot_chunk(f: Sequence[object]) -> SnapshotChunk:
-    meta = _decode_meta(f[3])
-    term, offset, data = _term(f[1]), _number(f[4], "offset"), f[5]
+def _snapshot_chunk(term: int, round_: int, described: object, start: object, data: object) -> SnapshotChunk:
+    meta, offset = _decode_meta(described), _number(start, "offset")
     if type(data) is not bytes:
         raise ValueError("the data of a snapshot must be bytes")
     if offset + len(data) > meta.size_bytes:
         raise ValueError(f"a snapshot chunk ends at byte {offset + len(data)} of {meta.size_bytes}")
     if meta.term > term:
         raise ValueError(f"a snapshot of term {meta.term} in a message of term {term}")
-    return SnapshotChunk(term, _number(f[2], "round"), meta, offset, data)
+    return SnapshotChunk(term, round_, meta, offset, data)
 
 
-def _decode_snapshot_reply(f: Sequence[object]) -> SnapshotReply:
-    return SnapshotReply(
-        _term(f[1]),
-        _number(f[2], "round"),
-        _flag(f[3], "accepted"),
-        _number(f[4], "index"),
-        _number(f[5], "offset"),
-    )
+_ARRAYS = list, tuple
 
-
-def _decode_timeout_now(f: Sequence[object]) -> TimeoutNow:
-    return TimeoutNow(_term(f[1]), _number(f[2], "round"))
-
-
-_DECODERS: dict[int, tuple[int, Callable[[Sequence[object]], Message]]] = {
-    1: (7, _decode_vote_request),
-    2: (5, _decode_vote_reply),
-    3: (8, _decode_append_request),
-    4: (6, _decode_append_reply),
-    5: (4, _decode_heartbeat),
-    6: (5, _decode_heartbeat_reply),
-    7: (6, _decode_snapshot_chunk),
-    8: (6, _decode_snapshot_reply),
-    9: (3, _decode_timeout_now),
-    10: (6, _decode_heartbeat_reply),
+_LAYOUTS: dict[int, tuple[Callable[..., Message], tuple[type, ...], int]] = {
+    1: (VoteRequest, (int, int, int, int, bool, bool), 0),
+    2: (VoteReply, (int, int, bool, bool), 0),
+    3: (_append_request, (int, int, int, int, int), 2),
+    4: (AppendReply, (int, int, bool, int, int), 0),
+    5: (Heartbeat, (int, int, int), 0),
+    6: (HeartbeatReply, (int, int, int, int), 0),
+    7: (_snapshot_chunk, (int, int), 3),
+    8: (SnapshotReply, (int, int, bool, int, int), 0),
+    9: (TimeoutNow, (int, int), 0),
+    10: (HeartbeatReply, (int, int, int, int, int), 0),
 }
+"""By type: what builds the message, the types of its first fields, and how many further fields the builder checks."""
 
 
 def _encode_meta(meta: SnapshotMeta) -> list[object]:
@@ -348,16 +304,3 @@ def _number(value: object, what: str) -> int:
     if type(value) is int and 0 <= value < LIMIT:
         return value
     raise ValueError(f"{what} must be an integer from 0 to 2**62 - 1")
-
-
-def _term(value: object) -> int:
-    term = _number(value, "term")
-    if term < 1:
-        raise ValueError("this message cannot have term 0")
-    return term
-
-
-def _flag(value: object, what: str) -> bool:
-    if value is True or value is False:
-        return value
-    raise ValueError(f"{what} must be true or false")

@@ -43,7 +43,6 @@ class Raft(Core):
         self, config: RaftConfig, recovered: Recovered, rng: Callable[[], float], now: float
     ) -> None:
         super().__init__(config, recovered, rng, now)
-        self._role = Role.FOLLOWER
         self._leader: Leader | None = None
         self._lagged = LagMemory(config.election_s)
         self._votes: dict[NodeId, bool] = {}
@@ -55,10 +54,6 @@ class Raft(Core):
         self._election_at = now if alone else now + self._timeout_s
 
     # -- facts ---------------------------------------------------------------------------------------------
-
-    @property
-    def role(self) -> Role:
-        return self._role
 
     def progress(self) -> Mapping[NodeId, PeerProgress]:
         return self._leader.view() if self._leader else {}
@@ -102,7 +97,7 @@ class Raft(Core):
     # -- time ----------------------------------------------------------------------------------------------
 
     def deadline(self) -> float:
-        return self._leader.deadline() if self._leader is not None else self._election_at
+        return self._leader.deadline if self._leader is not None else self._election_at
 
     def tick(self, now: float, late_s: float = 0.0) -> None:
         self._fresh = True
@@ -141,13 +136,14 @@ class Raft(Core):
         self, sender: NodeId, message: AppendReply | HeartbeatReply | SnapshotReply, now: float
     ) -> None:
         """Process a reply to this replica as a leader. It counts only if it belongs to the current leadership."""
-        if message.term > self.term:
+        journal = self._journal
+        if message.term > journal.term:
             self._become_follower(message.term, now)
         leader = self._leader
-        if leader is None or message.term < self.term or sender not in leader.peers:
+        if leader is None or message.term < journal.term or sender not in leader.peers:
             return
         if message.round > leader.round or (
-            isinstance(message, AppendReply) and message.success and message.index > self.last_index
+            isinstance(message, AppendReply) and message.success and message.index > journal.log.last_index
         ):
             self._violations += 1
             return
@@ -167,18 +163,18 @@ class Raft(Core):
         self, sender: NodeId, message: AppendRequest | Heartbeat | SnapshotChunk | TimeoutNow, now: float
     ) -> None:
         """Process a message of a leader: of this term, of a newer one, or of an older one."""
-        if message.term < self.term:
+        term = self._journal.term
+        if message.term < term:
             # The sender must learn that it is deposed, for example after a partition. The term in the reply shows it.
-            self._journal.send(sender, AppendReply(self.term, message.round, False, 0, 0))
+            self._journal.send(sender, AppendReply(term, message.round, False, 0, 0))
             return
-        if message.term > self.term or self._role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
+        if message.term > term or self.role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
             self._become_follower(message.term, now)
         follower = self._follower
         if self._leader is not None or follower.leader not in (None, sender):
             self._violations += 1  # a second leader in one term
             return
-        follower.leader = sender
-        follower.contact = now
+        follower.heard(sender, now)
         self._defers, self._leaderless = True, 0
         self._await_leader(now)
         match message:
@@ -224,7 +220,7 @@ class Raft(Core):
         if message.pre and message.granted and self._is_late(message):
             self._leaderless += 1
         asked = Role.PRE_CANDIDATE if message.pre else Role.CANDIDATE
-        if self._role is not asked or message.round != self._round:
+        if self.role is not asked or message.round != self._round:
             return
         if message.granted and message.term != self.term + message.pre:
             return
@@ -243,7 +239,7 @@ class Raft(Core):
 
     def _is_late(self, message: VoteReply) -> bool:
         """Whether it replies to a recent round of pre-votes, which this replica has given up too early."""
-        return self._role is Role.PRE_CANDIDATE and 0 < self._round - message.round <= BACKOFF[-1]
+        return self.role is Role.PRE_CANDIDATE and 0 < self._round - message.round <= BACKOFF[-1]
 
     def _campaign(self, now: float, term: int, pre: bool, transfer: bool) -> None:
         """Request all votes, including its own, which counts like any other: once, and when it is durable."""
@@ -270,7 +266,7 @@ class Raft(Core):
             self._round = self._leader.round
             self._leader = None
             self._await_leader(now)
-        self._role = Role.FOLLOWER
+        self.role = Role.FOLLOWER
         if term > self.term:
             self._enter_term(term, None)
 
@@ -280,20 +276,20 @@ class Raft(Core):
 
     def _become_pre_candidate(self, now: float) -> None:
         """Ask whether an election could be won, without raising the term of others (dissertation 9.6)."""
-        self._role = Role.PRE_CANDIDATE
+        self.role = Role.PRE_CANDIDATE
         self._follower.lose_contact()
         self._campaign(now, self.term + 1, pre=True, transfer=False)
 
     def _become_candidate(self, now: float, transfer: bool) -> None:
         """Stand for election in a new term."""
-        self._role = Role.CANDIDATE
+        self.role = Role.CANDIDATE
         self._enter_term(self.term + 1, self.id)
         self._await_leader(now)
         self._campaign(now, self.term, pre=False, transfer=transfer)
 
     def _become_leader(self, now: float) -> None:
-        assert self._role is Role.CANDIDATE and self.vote == self.id
-        self._role, self._leaderless = Role.LEADER, 0
+        assert self.role is Role.CANDIDATE and self.vote == self.id
+        self.role, self._leaderless = Role.LEADER, 0
         self._follower.leader = self.id
         round_trip_s = min(now - self._campaigned_at, BACKOFF[-1] * self._config.election_s)
         self._leader = Leader(self._config, self._journal, self._patience, self._round, now, round_trip_s)
@@ -322,9 +318,11 @@ class Raft(Core):
     # -- work for the shell, and its reports ---------------------------------------------------------------
 
     def _send(self, now: float) -> None:
-        leader = self._leading()
+        leader = self._leader
+        assert leader is not None
         leader.send()
-        self._confirmed_reads += leader.reads.take_confirmed()
+        if leader.reads.confirmed:
+            self._confirmed_reads += leader.reads.take_confirmed()
 
     def _follower_positions(self) -> Sequence[int]:
         return self._leader.follower_positions() if self._leader is not None else []

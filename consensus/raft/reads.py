@@ -13,32 +13,29 @@ MAX_ROUNDS = 4  # further reads wait for the next round
 class Reads:
     """The reads of one leadership, confirmed or not."""
 
-    __slots__ = ("_rounds", "_waiting", "confirmed")
+    __slots__ = ("confirmed", "rounds", "waiting")
 
     def __init__(self) -> None:
-        self._waiting: list[int] = []
-        self._rounds: deque[tuple[int, int, list[int]]] = deque()  # (round, index, contexts)
+        self.waiting: list[int] = []  # for their round to begin
+        self.rounds: deque[tuple[int, int, list[int]]] = deque()  # under way: (round, index, contexts)
         self.confirmed: list[tuple[int, int]] = []
 
     def add(self, context: int) -> None:
-        self._waiting.append(context)
+        self.waiting.append(context)
 
     def wants_round(self) -> bool:
         """Whether reads are waiting for a round to begin, and it may begin."""
-        return bool(self._waiting) and len(self._rounds) < MAX_ROUNDS
+        return bool(self.waiting) and len(self.rounds) < MAX_ROUNDS
 
     def begin_round(self, round_: int, commit_index: int) -> None:
         """All waiting reads will see the log up to `commit_index`."""
-        self._rounds.append((round_, commit_index, self._waiting))
-        self._waiting = []
-
-    def pending(self) -> bool:
-        return bool(self._rounds)
+        self.rounds.append((round_, commit_index, self.waiting))
+        self.waiting = []
 
     def confirm(self, round_: int) -> None:
         """A quorum has replied to a message of `round_` or later."""
-        while self._rounds and self._rounds[0][0] <= round_:
-            _, index, contexts = self._rounds.popleft()
+        while self.rounds and self.rounds[0][0] <= round_:
+            _, index, contexts = self.rounds.popleft()
             self.confirmed += [(context, index) for context in contexts]
 
     def take_confirmed(self) -> list[tuple[int, int]]:
@@ -47,4 +44,4 @@ class Reads:
 
     def unconfirmed(self) -> list[int]:
         """Contexts of all reads that are not confirmed."""
-        return [context for _, _, contexts in self._rounds for context in contexts] + self._waiting
+        return [context for _, _, contexts in self.rounds for context in contexts] + self.waiting

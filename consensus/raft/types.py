@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from quorate.core import QuorateError
+from quorate.core import QuorateError, record
 
 NodeId = str
 
@@ -74,7 +74,7 @@ class HardState:
     vote: NodeId | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class TermRun:
     """`count` consecutive entries of one term."""
 
@@ -82,7 +82,7 @@ class TermRun:
     count: int
 
 
-@dataclass(frozen=True, slots=True)
+@record(frozen=True, slots=True)
 class EntryBatch:
     """Consecutive entries: `data[i]` has index `first_index + i`. `runs` has the terms of all of them, in order."""
 

@@ -83,8 +83,8 @@ MUTANTS = (
     Mutant(
         "vote not stored at all",
         "journal.py",
-        "state = HardState(self.term, self.vote)",
-        "state = HardState(self.term, None)",
+        "hard_state = self._written_state = HardState(self.term, self.vote)",
+        "hard_state, self._written_state = HardState(self.term, None), HardState(self.term, self.vote)",
         first="test_durability.py::test_a_vote_is_durable_before_it_is_answered",
     ),
     Mutant(
@@ -104,25 +104,25 @@ MUTANTS = (
     Mutant(
         "commit of an old term's entry by counting",
         "leader.py",
-        "if index > before and journal.log.term_at(index) == journal.term and journal.commit_to(index):",
-        "if index > before and journal.commit_to(index):",
+        "if index >= self._term_start and journal.commit_to(index):",
+        "if journal.commit_to(index):",
         first="test_paper.py::test_a_leader_cannot_determine_commitment_using_entries_of_older_terms",
     ),
     Mutant(
         "stale reply counted after re-election",
         "raft.py",
-        "if leader is None or message.term < self.term or sender not in leader.peers:",
+        "if leader is None or message.term < journal.term or sender not in leader.peers:",
         "if leader is None or sender not in leader.peers:",
         first="test_pysyncobj_hazards.py::test_a4_an_answer_given_to_an_earlier_leadership_is_never_counted",
     ),
     Mutant(
         "matching entries behind the sent ones truncated",
         "follower.py",
-        "        self._verified(entries.last_index, message.commit_index)\n",
+        "        self._verified(last_index, message.commit_index)\n",
         "        if journal.commit_index <= entries.last_index < log.last_index:\n"
         "            journal.log.truncate(entries.last_index + 1)\n"
         "            journal._forget_from(entries.last_index + 1)\n"
-        "        self._verified(entries.last_index, message.commit_index)\n",
+        "        self._verified(last_index, message.commit_index)\n",
         first="test_replication.py::test_a_late_message_removes_nothing_that_came_after_it",
     ),
     Mutant(
@@ -149,8 +149,8 @@ MUTANTS = (
     Mutant(
         "ReadIndex before an entry of the own term is committed",
         "leader.py",
-        "if self.reads.wants_round() and self._journal.commit_index >= self._term_start:",
-        "if self.reads.wants_round():",
+        "reads.wants_round() and self._journal.commit_index >= self._term_start:",
+        "reads.wants_round():",
         first="test_reads.py::test_reads_wait_for_the_first_entry_of_the_leaders_own_term_to_be_committed",
     ),
     Mutant(
@@ -228,8 +228,8 @@ MUTANTS = (
     Mutant(
         "vote of an earlier candidacy counted",
         "raft.py",
-        "if self._role is not asked or message.round != self._round:",
-        "if self._role is not asked:",
+        "if self.role is not asked or message.round != self._round:",
+        "if self.role is not asked:",
         first="test_election.py::test_an_answer_to_an_earlier_candidacy_does_not_count",
     ),
     Mutant(
@@ -312,8 +312,8 @@ MUTANTS = (
     Mutant(
         "an overtaken write taken for the newer one",
         "journal.py",
-        "            write.last_index = min(write.last_index, first_index - 1)\n",
-        "            pass\n",
+        "min(last, first_index - 1)",
+        "last",
         first="test_durability.py::test_what_an_overtaken_write_makes_durable_ends_where_the_later_one_began",
     ),
     Mutant(
@@ -322,6 +322,20 @@ MUTANTS = (
         "        self._written_index = min(self._written_index, first_index - 1)\n",
         "",
         first="test_paper.py::test_a_leader_brings_the_logs_of_figure_7_into_agreement",
+    ),
+    Mutant(
+        "replaced entries served from the latest batch",
+        "log.py",
+        "else self.base_term\n        self._latest = None\n",
+        "else self.base_term\n",
+        first="test_log.py::test_a_batch_is_shared_until_its_entries_are_replaced",
+    ),
+    Mutant(
+        "an acknowledgement replaced by one of fewer entries",
+        "journal.py",
+        "        and message.index >= earlier.index\n",
+        "",
+        first="test_durability.py::test_the_acknowledgement_of_a_late_message_does_not_replace_that_of_later_entries",
     ),
     Mutant(
         "match index taken from a refusal",
@@ -382,7 +396,7 @@ MUTANTS = (
     Mutant(
         "a term believed however far it is ahead",
         "core.py",
-        "return message.term > self.term + TERM_LEAD_LIMIT",
+        "return message.term > self._journal.term + TERM_LEAD_LIMIT",
         "return message.term < 0",
         first="test_election.py::test_a_term_that_no_election_can_have_reached_is_not_believed",
     ),

@@ -87,7 +87,8 @@ class PySyncObjCore(Core):
     # -- facts ---------------------------------------------------------------------------------------------
 
     @property
-    def role(self) -> Role:
+    def _role_now(self) -> Role:
+        """The role in the middle of a step. `_settle` copies it to `role`."""
         return Role.PRE_CANDIDATE if self._pre_votes is not None else ROLES[self._algorithm.state]
 
     def progress(self) -> Mapping[NodeId, PeerProgress]:
@@ -260,7 +261,7 @@ class PySyncObjCore(Core):
 
     def _handle_vote_request(self, sender: NodeId, message: VoteRequest) -> None:
         journal = self._journal
-        sticks = self.role is Role.LEADER or self._now < self._follower.contact + self._config.election_s
+        sticks = self._role_now is Role.LEADER or self._now < self._follower.contact + self._config.election_s
         if message.term < self.term or (sticks and not message.transfer):
             journal.send(sender, VoteReply(self.term, message.round, False, message.pre))
         elif message.pre:
@@ -299,7 +300,7 @@ class PySyncObjCore(Core):
         self._maybe_lead()
 
     def _maybe_lead(self) -> None:
-        if self._won and self.role is Role.CANDIDATE and self._journal.durable_term == self.term:
+        if self._won and self._role_now is Role.CANDIDATE and self._journal.durable_term == self.term:
             self._won = False
             self._follower.leader = self.id
             self._leadership = Leadership(
@@ -322,7 +323,7 @@ class PySyncObjCore(Core):
         self._pre_votes = None
         self._algorithm.receive(sender, {"type": "append_entries", "term": message.term, "commit_index": 0})
         follower = self._follower
-        follower.leader, follower.contact = sender, self._now
+        follower.heard(sender, self._now)
         self._defers = True
         match message:
             case AppendRequest():
@@ -389,7 +390,7 @@ class PySyncObjCore(Core):
 
     def _commit(self, index: int) -> None:
         """It has found out that the log is committed up to an index."""
-        if self._leadership is not None and self.role is Role.LEADER:
+        if self._leadership is not None and self._role_now is Role.LEADER:
             self._leadership.commit(index)
         else:
             self._journal.commit_to(index)
@@ -397,6 +398,7 @@ class PySyncObjCore(Core):
     def _settle(self) -> None:
         """Draw the consequences if this replica no longer leads, or if there are other members now."""
         algorithm, members, leadership = self._algorithm, self.configuration, self._leadership
+        self.role = self._role_now
         if leadership is not None and self.role is not Role.LEADER:
             self._confirmed_reads += leadership.reads.take_confirmed()
             self._failed_reads += leadership.reads.unconfirmed()

@@ -172,7 +172,7 @@ class Leadership:
         if self.reads.wants_round() and commit_index >= algorithm.term_start:
             self.reads.begin_round(self.round, commit_index)
             self._confirm_reads()  # a single replica is a quorum
-            beat = beat or self.reads.pending()
+            beat = beat or bool(self.reads.rounds)
         behind = False
         algorithm.connected = set()
         for one, peer in self.peers.items():
@@ -304,7 +304,7 @@ class Leadership:
             )  # a newer one may be valid; sent after the next sign of life
 
     def _confirm_reads(self) -> None:
-        if self.reads.pending():
+        if self.reads.rounds:
             rounds: Mapping[NodeId, int] = {
                 self._config.id: self.round,
                 **{one: peer.acked_round for one, peer in self.peers.items()},

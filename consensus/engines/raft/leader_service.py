@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 
 from quorate.consensus.engines.client.applier import Applied
@@ -55,11 +56,12 @@ class LeaderService:
 
     def ask(self, question: LeaderRequest, reply: Reply) -> None:
         """Process a request. `reply` is called at most once, now or later."""
-        self.refresh()
+        if not isinstance(question, Propose):  # which does not depend on the sessions
+            self.refresh()
         try:
             match question:
-                case Propose(_, command):
-                    self._replica.propose(command, lambda error: self._refuse(question, reply, error))
+                case Propose():
+                    self._replica.propose(question.command, partial(self._refuse, question, reply))
                 case Barrier():
                     self._after_round(question, lambda index: Confirmed(question.id, index), reply)
                 case Keepalive() | Renew() if self._term:

@@ -66,6 +66,7 @@ class MemberService:
         self._due: dict[str, bool] = {}  # to be served soon; True: even if there is nothing new
         self._held_back: dict[str, None] = {}  # members whose links have refused a part since the last tick
         self._scheduled = False
+        self._leader = ""  # as the members were told
         self._last: tuple[int, LogPart] | None = None  # sent after this entry; many members need the same
         self._snapshots: dict[str, Snapshot] = {}  # that members are receiving
         self._clock = clock
@@ -75,8 +76,10 @@ class MemberService:
 
     def follow(self, peer: str, request: Follow) -> None:
         """A member asks for the log."""
-        if self._replica.raft.configuration.voters:  # otherwise, this node does not belong to a cluster yet
-            self._members[peer] = request
+        if peer not in self._members and not self._replica.raft.configuration.voters:
+            return  # this node does not belong to a cluster yet
+        self._members[peer] = request
+        if request.greet or request.index < self._replica.machine.applied_index or peer in self._snapshots:
             self._soon({peer: request.greet})
 
     def serve(self) -> None:
@@ -84,9 +87,9 @@ class MemberService:
         if self._members:
             self._soon(dict.fromkeys(self._members, False))
 
-    def leader_changed(self) -> None:
+    def leader_changed(self, leader: str | None) -> None:
         """Tell all members, because their requests may be lost."""
-        self._last = None
+        self._leader, self._last = leader or "", None
         if self._members:
             self._soon(dict.fromkeys(self._members, True))
 
@@ -176,17 +179,19 @@ class MemberService:
             return
         request = self._members[peer]
         if request is not None and (parts := self._next_parts(peer, request)):
-            unsent = next((one.part for one in parts if not self._send(peer, one)), None)
-            if unsent is None:
+            for one in parts:
+                if not self._send(peer, one):
+                    break
+            else:
                 self._members[peer] = None
                 return
             self._held_back[peer] = None
-            if isinstance(unsent, SnapshotChunk):
-                self._members[peer] = replace(request, snapshot=unsent.meta.index, offset=unsent.offset)
+            if isinstance(one.part, SnapshotChunk):
+                self._members[peer] = replace(request, snapshot=one.part.meta.index, offset=one.part.offset)
         if greet:
             raft = self._replica.raft
-            nothing_new = self._part(Heartbeat(max(1, raft.term), 0, raft.commit_index))
-            self._send(peer, replace(nothing_new, held_back=peer in self._held_back))
+            nothing_new = Heartbeat(max(1, raft.term), 0, raft.commit_index)
+            self._send(peer, LogPart(0, self._leader, nothing_new, peer in self._held_back))
 
     def _next_parts(self, peer: str, request: Follow) -> list[LogPart]:
         raft = self._replica.raft
@@ -206,16 +211,13 @@ class MemberService:
             assert raft.snapshot is not None
             self._snapshots[peer] = raft.snapshot
             return self._snapshot_parts(raft.snapshot, 0)
-        self._last = request.index, self._part(part)
+        self._last = request.index, LogPart(0, self._leader, part)
         return [self._last[1]]
 
     def _snapshot_parts(self, snapshot: Snapshot, offset: int) -> list[LogPart]:
         parts, end = [], min(snapshot.meta.size_bytes, window_end(offset))
         while offset < end:
             chunk = self._replica.raft.snapshot_part(snapshot, offset)
-            parts.append(self._part(chunk))
+            parts.append(LogPart(0, self._leader, chunk))
             offset += len(chunk.data)
         return parts
-
-    def _part(self, part: AppendRequest | SnapshotChunk | Heartbeat) -> LogPart:
-        return LogPart(0, self._replica.leader or "", part)

@@ -18,7 +18,7 @@ class ReadIndexes:
         self._leader = leader
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, asyncio.Future[int]] = {}
-        self._new: list[int] = []
+        self.new: list[int] = []  # for the next `feed`
         self._last = 0
 
     def ask(self) -> asyncio.Future[int]:
@@ -26,12 +26,12 @@ class ReadIndexes:
         self._last += 1
         future: asyncio.Future[int] = self._loop.create_future()
         self._open[self._last] = future
-        self._new.append(self._last)
+        self.new.append(self._last)
         return future
 
     def feed(self, now: float) -> None:
         """Pass the new reads to the core."""
-        new, self._new = self._new, []
+        new, self.new = self.new, []
         for context in new:
             try:
                 self._raft.read(context, now)

@@ -9,8 +9,8 @@ applied exactly once. After a disk error, nothing more happens. Any unexpected e
 other nodes continue, and a core or a state machine that was interrupted is never used again.
 
 Work is grouped per turn of the loop. However many proposals, reads and messages arrive in one turn, the core is asked
-once, and what it wants written is one append. While a sync is running, the core continues; the next sync covers
-everything that was written meanwhile. While a snapshot from the leader is being saved, the core's writes wait for it,
+once, and what it wants written is one append. The sync starts before the messages leave, and the core continues while it
+runs; the next sync covers everything that was written meanwhile. While a snapshot from the leader is being saved, the core's writes wait for it,
 and everything else continues.
 """
 
@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
 from dataclasses import replace
-from functools import partial
+from math import inf
 from typing import Any, Protocol
 
 from quorate.consensus.engines.client.applier import Applied, Applier, machine_of
@@ -40,6 +40,7 @@ from quorate.consensus.raft import (
     Snapshot,
     encode,
 )
+from quorate.consensus.raft.messages import HeartbeatReply
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import RaftStorage
 from quorate.consensus.storage.stats import LogStats, SyncTimes
@@ -108,7 +109,10 @@ class Replica:
         snapshot_after_bytes: int,
         random: Callable[[], float],
     ) -> None:
-        self._raft = raft
+        self.raft = raft
+        """The core, for reading its state."""
+        self.machine = machine
+        """The state machine as applied here. After `on_restored`, it is another object."""
         self._storage = storage
         self._applier = Applier(clock, machine, self._slice_applied, listener.on_swept, self.fail)
         self._clock = clock
@@ -131,9 +135,10 @@ class Replica:
         self._saving = False  # it writes the snapshot that is being installed
         self._snapshotting = False
         self._restored: tuple[Snapshot, StoreMachine] | None = None  # found valid, to be installed
+        self._violations = 0  # as last read from the core
         self._ready_term = 0  # the last term in which it was reported as ready to lead
         self._timer: Timer | None = None
-        self._timer_due = 0.0
+        self._timer_due = inf  # inf while there is no timer
         self._armed_at = 0.0
         # The commit index, and the last tick at which no entry had waited behind it.
         self._committed = -1, 0.0
@@ -143,16 +148,6 @@ class Replica:
         self._wake()
 
     # Facts
-
-    @property
-    def raft(self) -> Core:
-        """The core, for reading its state."""
-        return self._raft
-
-    @property
-    def machine(self) -> StoreMachine:
-        """The state machine as applied here. After `on_restored`, it is another object."""
-        return self._applier.machine
 
     @property
     def stopped(self) -> bool:
@@ -167,7 +162,7 @@ class Replica:
     @property
     def leader(self) -> str | None:
         """The name of the node that leads, as far as this replica knows."""
-        leader = self._raft.leader
+        leader = self.raft.leader
         return None if leader is None else name_of(leader)
 
     def log_stats(self) -> LogStats:
@@ -176,11 +171,13 @@ class Replica:
 
     def leading(self) -> bool:
         """Whether it leads, as far as it knows. It may still have old entries to apply: see `ready_to_lead`."""
-        return self._stopped is None and self._raft.role is Role.LEADER
+        return self._stopped is None and self.raft.role is Role.LEADER
 
     def ready_to_lead(self) -> bool:
         """Whether it leads and has applied an entry of its own term, hence everything that was acknowledged before."""
-        return self.leading() and self._applier.term == self._raft.term
+        return (
+            self._stopped is None and self.raft.role is Role.LEADER and self._applier.term == self.raft.term
+        )
 
     # Requests
 
@@ -207,13 +204,13 @@ class Replica:
         """Raise `NotLeader` unless this replica leads, as far as it knows. If it has stopped, raise the reason."""
         if self._stopped is not None:
             raise type(self._stopped)(*self._stopped.args)
-        if self._raft.role is not Role.LEADER:
+        if self.raft.role is not Role.LEADER:
             raise NotLeader(self.leader)
 
     def transfer(self, target: NodeId) -> None:
         """Transfer leadership to `target`, a voter, if this replica leads. Raises as `check_leading` does."""
         self.check_leading()
-        self._raft.transfer(target, self._clock.monotonic())
+        self.raft.transfer(target, self._clock.monotonic())
         self._wake()
 
     def receive(self, peer: NodeId, payload: bytes) -> None:
@@ -224,32 +221,32 @@ class Replica:
             message = read_raft(unseal(payload))
         except ValueError as error:
             raise DecodeError(f"{name_of(peer)} sent an invalid Raft message: {error}") from error
-        self._guard(lambda: self._step(peer, message))
+        self._guard(self._step, peer, message)
 
     def peer_down(self, peer: str) -> None:
         """The connection to the node `peer` broke. This is a hint, not a proof of anything."""
         if self._stopped is None:
-            for voter in sorted(self._raft.configuration.members):
+            for voter in sorted(self.raft.configuration.members):
                 if name_of(voter) == peer:
-                    self._guard(partial(self._raft.unreachable, voter, self._clock.monotonic()))
+                    self._guard(self.raft.unreachable, voter, self._clock.monotonic())
 
     def bootstrap(self, voters: frozenset[NodeId]) -> None:
         """Found a new cluster. See `Raft.bootstrap`."""
-        self._guard(lambda: self._raft.bootstrap(voters, self._clock.monotonic()))
+        self._guard(self.raft.bootstrap, voters, self._clock.monotonic())
 
     def change(self, target: Configuration, lost: frozenset[NodeId] = frozenset()) -> Change:
         """See `Raft.change`."""
-        change = self._raft.change(target, self._clock.monotonic(), lost)
+        change = self.raft.change(target, self._clock.monotonic(), lost)
         self._wake()
         return change
 
     async def backup(self) -> Snapshot:
         """The state as of the last applied entry."""
-        snapshot = await self._applier.snapshot(self._raft.configuration)
+        snapshot = await self._applier.snapshot(self.raft.configuration)
         if snapshot.meta.term:
             return snapshot
         # Nothing was applied since the start, so the term of the last entry is not known here. Any later one will do.
-        return Snapshot(replace(snapshot.meta, term=self._raft.term), snapshot.data)
+        return Snapshot(replace(snapshot.meta, term=self.raft.term), snapshot.data)
 
     def abandon(self) -> None:
         """Stop in the middle of everything, as a killed process does."""
@@ -287,9 +284,9 @@ class Replica:
         await self._storage.close()
 
     def _step(self, peer: str, message: Message) -> None:
-        before = self._raft.violations
-        self._raft.step(peer, message, self._clock.monotonic())
-        count = self._raft.violations
+        self.raft.step(peer, message, self._clock.monotonic())
+        before, count = self._violations, self.raft.violations
+        self._violations = count
         if count > before and count & (count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
             log.error(
                 "%s sent a Raft message that no correct node sends, so it was ignored (%d so far): %s",
@@ -297,9 +294,9 @@ class Replica:
                 count,
                 message,
             )
-        if self._raft.contradicted:
+        if self.raft.contradicted:
             self._contradicted(name_of(peer))
-        lost = self._raft.take_forgetful()
+        lost = self.raft.take_forgetful()
         if lost is not None:
             log.error(
                 "%s has lost log entries that it had acknowledged, up to entry %d. Either an old copy of its data "
@@ -311,7 +308,7 @@ class Replica:
 
     def _contradicted(self, leader: str) -> None:
         """Stop if this lasts, because what this node shows to clients is not what the others have."""
-        now, term = self._clock.monotonic(), self._raft.term
+        now, term = self._clock.monotonic(), self.raft.term
         if self._contradicted_since is None or self._contradicted_since[0] != term:
             self._contradicted_since = term, now
         elif now - self._contradicted_since[1] >= CONTRADICTION_S:
@@ -332,10 +329,10 @@ class Replica:
             self._pumping = True
             self._loop.call_soon(self._pump, context=Context())
 
-    def _guard(self, step: Callable[[], None]) -> None:
-        """Call `step`, which changes the core. If it raises, the replica stops."""
+    def _guard(self, step: Callable[..., None], *args: object) -> None:
+        """Call `step(*args)`, which changes the core. If it raises, the replica stops."""
         try:
-            step()
+            step(*args)
         except Exception as error:  # noqa: BLE001 -- any error stops the replica: see the module docstring
             self.fail(error)
         else:
@@ -347,16 +344,21 @@ class Replica:
             return
         now = self._clock.monotonic()
         try:
-            self._feed(now)
-            while self._stopped is None and (ready := self._raft.ready(now)) is not None:
+            if self._proposals:
+                self._feed(now)
+            if self._reads.new:
+                self._reads.feed(now)
+            ready = self.raft.ready(now)
+            if ready is not None and ready.write_seq:
+                self._write(ready)
+            if self._written > self._durable and not self._syncing:
+                self._sync(now)
+            if ready is not None:
                 self._perform(ready)
         except Exception as error:  # noqa: BLE001 -- any error stops the replica: see the module docstring
             self.fail(error)
-        if self._stopped is None:
-            if self._written > self._durable and not self._syncing:
-                self._syncing = self._written
-                self._start(self._sync)
-            self._arm(now)
+        if self._stopped is None and (due := self.raft.deadline()) < self._timer_due:
+            self._arm(due, now)
 
     def _refusal(self, refused: ProposalRefused) -> NotLeader | Overloaded:
         """The store's error for a refusal by the core."""
@@ -367,28 +369,27 @@ class Replica:
         return NotLeader(self.leader)
 
     def _feed(self, now: float) -> None:
-        if self._proposals:
-            proposals, self._proposals = self._proposals, []
-            try:
-                self._raft.propose([command for command, _ in proposals], now)
-            except ProposalRefused as error:
-                for _, refused in proposals:
-                    refused(self._refusal(error))
-        self._reads.feed(now)
+        commands, callbacks = zip(*self._proposals, strict=True)
+        self._proposals = []
+        try:
+            self.raft.propose(commands, now)
+        except ProposalRefused as error:
+            for refused in callbacks:
+                refused(self._refusal(error))
 
     def _perform(self, ready: Ready) -> None:
-        """Do what `Ready` requests, in its order: write, send, apply, answer reads."""
-        if ready.write_seq:
-            self._write(ready)
-        packed: dict[int, bytes] = {}  # entries may be addressed to several peers
+        """Do what `Ready` requests after its write, in its order: send, apply, answer reads."""
+        packed: dict[int, bytes] = {}  # a message may be addressed to several peers
         for peer, message in ready.messages:
             payload = packed.get(id(message))
             if payload is None:
-                payload = packed[id(message)] = seal(encode(message, self._reads_clocks(peer)))
+                with_clock = isinstance(message, HeartbeatReply) and self._reads_clocks(peer)
+                payload = packed[id(message)] = seal(encode(message, with_clock))
             self._send(peer, payload)
         if ready.committed is not None:
             self._applier.take(ready.committed)
-        self._reads.answer(ready.reads, ready.failed_reads)
+        if ready.reads or ready.failed_reads:
+            self._reads.answer(ready.reads, ready.failed_reads)
         if ready.status is not None:
             self._listener.on_leadership()
         if ready.offered is not None:
@@ -406,29 +407,36 @@ class Replica:
             self._storage.write(hard_state=ready.hard_state, entries=ready.entries)
             self._written = ready.write_seq
 
-    async def _sync(self) -> None:
-        """Sync until everything that was written is durable."""
-        try:
-            while self._written > self._durable and self._stopped is None:
-                self._syncing = self._written
-                self._sync_times.begin(self._clock.monotonic())
-                await self._storage.sync()
-                self._sync_times.end(self._clock.monotonic())
-                self._persisted(self._syncing)
-        finally:
-            self._syncing = 0
+    def _sync(self, now: float) -> None:
+        """Begin to make everything durable that was written."""
+        self._syncing = self._written
+        self._sync_times.begin(now)
+        self._storage.start_sync(self._synced)
+
+    def _synced(self, error: DiskFailed | None) -> None:
+        """The sync has ended. Unless a pump is due anyway, what waited for the sync leaves in this turn."""
+        write_seq, self._syncing = self._syncing, 0
+        if error is not None:
+            self.fail(error)
+            return
+        self._sync_times.end(self._clock.monotonic())
+        self._persisted(write_seq)
+        if not self._pumping:
+            self._pump()
 
     def _persisted(self, write_seq: int) -> None:
         if self._stopped is None:
             self._durable = max(self._durable, write_seq)
-            self._raft.persisted(write_seq, self._clock.monotonic())
-            self._wake()
+            try:
+                self.raft.persisted(write_seq, self._clock.monotonic())
+            except Exception as error:  # noqa: BLE001 -- any error stops the replica: see the module docstring
+                self.fail(error)
 
     def _slice_applied(self, applied: Sequence[Applied]) -> None:
-        self._raft.applied(applied[-1].index)
+        self.raft.applied(applied[-1].index)
         self._listener.on_applied(applied)
-        if self.ready_to_lead() and self._ready_term != self._raft.term:
-            self._ready_term = self._raft.term
+        if self._ready_term != self._applier.term and self.ready_to_lead():
+            self._ready_term = self._applier.term
             self._listener.on_leadership()
         if not self._snapshotting and self._storage.bytes_since_snapshot >= self._snapshot_due_bytes:
             self._snapshotting = True
@@ -436,33 +444,30 @@ class Replica:
 
     # Time
 
-    def _arm(self, now: float) -> None:
-        """Call `tick` when the core needs it. If its deadline moves to later, the timer notices that when it fires."""
-        due = self._raft.deadline()
+    def _arm(self, due: float, now: float) -> None:
+        """Call `tick` at `due`. If the core's deadline moves to later, the timer notices that when it fires."""
         if self._timer is not None:
-            if self._timer_due <= due:
-                return
             self._timer.cancel()
         self._timer_due, self._armed_at = due, now
         self._timer = self._clock.call_later(max(0.0, due - now), self._tick)
 
     def _tick(self) -> None:
-        self._timer = None
+        due, self._timer, self._timer_due = self._timer_due, None, inf
         if self._stopped is None:
             now = self._clock.monotonic()
             # What was due before the timer was armed is late because this replica has just started.
-            late_s = now - max(self._timer_due, self._armed_at)
-            self._raft.disk_worked(self._storage.progress)
+            late_s = now - max(due, self._armed_at)
+            self.raft.disk_worked(self._storage.progress)
             if not self._waits_for_commit():
-                self._committed = self._raft.commit_index, now
-            self._guard(lambda: self._raft.tick(now, late_s))
+                self._committed = self.raft.commit_index, now
+            self._guard(self.raft.tick, now, late_s)
 
     def commit_wait_s(self) -> float:
         """For how long the log has had entries that are not committed, while none was."""
         return self._clock.monotonic() - self._committed[1] if self._waits_for_commit() else 0.0
 
     def _waits_for_commit(self) -> bool:
-        return self._raft.last_index > self._raft.commit_index == self._committed[0]
+        return self.raft.last_index > self.raft.commit_index == self._committed[0]
 
     # Snapshots
 
@@ -474,7 +479,7 @@ class Replica:
         """Save the state as of the last applied entry, then drop the log before it."""
         try:
             self._snapshot_due_bytes = self._draw_snapshot_bytes()
-            configuration = self._raft.configuration_at(self.machine.applied_index)
+            configuration = self.raft.configuration_at(self.machine.applied_index)
             if configuration is None:
                 return  # a snapshot from the leader, which is ahead of this state, is being installed
             snapshot = await self._applier.snapshot(configuration)
@@ -486,16 +491,16 @@ class Replica:
                     SNAPSHOT_LIMIT_BYTES,
                 )
             await self._storage.save_snapshot(snapshot)
-            self._raft.compact(snapshot, self._listener.member_positions())
+            self.raft.compact(snapshot, self._listener.member_positions())
             # The core may already have a later snapshot, from the leader, that is not saved yet.
-            self._storage.compact(min(self._raft.first_index - 1, snapshot.meta.index))
+            self._storage.compact(min(self.raft.first_index - 1, snapshot.meta.index))
         finally:
             self._snapshotting = False
 
     async def _examine(self, snapshot: Snapshot) -> None:
         """Restore a snapshot that the leader sent, before anything depends on it."""
         index = snapshot.meta.index
-        leader, members = self._raft.leader, self._raft.configuration.members
+        leader, members = self.raft.leader, self.raft.configuration.members
         machine: StoreMachine | None = None
         try:
             machine = await machine_of(snapshot)
@@ -504,8 +509,9 @@ class Replica:
         else:
             self._restored = snapshot, machine
         if self._stopped is None:
-            self._raft.examined(snapshot, machine is not None, self._clock.monotonic())
-            accepted = machine is not None and self._raft.snapshot is snapshot
+            self.raft.examined(snapshot, machine is not None, self._clock.monotonic())
+            self._violations = self.raft.violations
+            accepted = machine is not None and self.raft.snapshot is snapshot
             if accepted and leader is not None and leader not in members and len(self.machine):
                 log.warning(
                     "%s leads the cluster, but this node does not know it as a member. Its snapshot replaces this "
@@ -535,7 +541,8 @@ class Replica:
             return
         meta = snapshot.meta
         self._applier.replace(machine, meta.term)
-        self._raft.applied(meta.index)
+        self.machine = machine
+        self.raft.applied(meta.index)
         log.info("installed a snapshot at entry %d of term %d", meta.index, meta.term)
         await self._listener.on_restored(machine)
         if self.stopped:
@@ -543,6 +550,7 @@ class Replica:
         self._installing = False
         self._written = ready.write_seq
         self._persisted(ready.write_seq)
+        self._wake()
         waiting, self._unwritten = self._unwritten, deque()
         for later in waiting:
             self._write(later)

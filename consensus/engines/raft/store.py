@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 
 from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
@@ -75,8 +75,14 @@ from .voters import VoterAdmission
 
 log = logging.getLogger("quorate.consensus")
 
+KNOWN_VOTERS = 64  # whose ids and addresses are kept
 CHANGE_S = 10.0  # for a change of voters that an operator has asked for
 PASS_VOTE_TIMEOUTS = 8  # election timeouts, for which a drain waits until a learner has its vote
+
+
+def _address(voter: NodeId) -> tuple[str, bytes]:
+    """The node and the data directory of a voter."""
+    return name_of(voter), dir_id_of(voter)
 
 
 class RaftStore(StoreClient):
@@ -105,6 +111,9 @@ class RaftStore(StoreClient):
             machine=parts.machine,
         )
         self._data_dir = data_dir
+        self._dir_id = data_dir.dir_id
+        self._voter_id = lru_cache(KNOWN_VOTERS)(voter_id)
+        self._address = lru_cache(KNOWN_VOTERS)(_address)
         self._stall = Stall()
         self._told_of_disk = False
         self._leaving = False
@@ -367,7 +376,7 @@ class RaftStore(StoreClient):
     # For the client's half
 
     def _node_to_ask(self) -> str | None:
-        return self._replica.leader
+        return self._leader
 
     def _cluster_id(self) -> bytes:
         return self._data_dir.cluster_id
@@ -392,20 +401,16 @@ class RaftStore(StoreClient):
 
     def _send_raft(self, voter: NodeId, payload: bytes) -> None:
         """Each message names both data directories and the cluster, so that no other replica takes it for its own."""
-        own = self._data_dir
+        name, dir_id = self._address(voter)
         self._outbox.send(
-            name_of(voter), StoreChannel.RAFT, dir_id_of(voter) + own.dir_id + own.cluster_id + payload
+            name, StoreChannel.RAFT, dir_id + self._dir_id + self._data_dir.cluster_id + payload
         )
 
     def _receive_raft(self, peer: str, payload: bytes) -> None:
         to, sender = payload[:ID_BYTES], payload[ID_BYTES : 2 * ID_BYTES]
         cluster_id, message = payload[2 * ID_BYTES : 3 * ID_BYTES], payload[3 * ID_BYTES :]
-        if (
-            to == self._data_dir.dir_id
-            and len(cluster_id) == ID_BYTES
-            and self._voters.accepts(peer, cluster_id)
-        ):
-            self._replica.receive(voter_id(peer, sender), message)
+        if to == self._dir_id and len(cluster_id) == ID_BYTES and self._voters.accepts(peer, cluster_id):
+            self._replica.receive(self._voter_id(peer, sender), message)
         else:
             unseal(message)  # for another directory or cluster: dropped, but an invalid message still raises
 
@@ -413,6 +418,12 @@ class RaftStore(StoreClient):
         """Process a message. Those of nodes outside of this cluster are dropped, unless they may be on their way in."""
         own = cluster_id == self._data_dir.cluster_id
         match message:
+            case Propose() | Proposals():
+                if own:
+                    self._receive_requests(peer, message)
+            case Follow():
+                if own or not any(cluster_id):
+                    self._member_service.follow(peer, message)
             case AskVoters() | KnownVoters() | AskLinked() | Linked():
                 if isinstance(message, Linked) and self._detours.refused(peer, message):
                     self._lost(message.node)
@@ -422,9 +433,6 @@ class RaftStore(StoreClient):
                     self._voters.receive(peer, message, self._clock.monotonic())
             case Relayed():
                 self._receive_relayed(peer, message)
-            case Follow():
-                if own or not any(cluster_id):
-                    self._member_service.follow(peer, message)
             case Confirmed() | Gone() | Refused() | Renewed():
                 if own:
                     self._answered(peer, message)
@@ -461,6 +469,7 @@ class RaftStore(StoreClient):
 
     def _receive_requests(self, peer: str, message: LeaderRequest | Proposals) -> None:
         """Answer a node that takes this one for the leader, or that is connected to it as a member."""
+        reply = partial(self._send_message, peer)
         for question in message.items if isinstance(message, Proposals) else (message,):
             if isinstance(question, Propose):
                 try:
@@ -473,7 +482,7 @@ class RaftStore(StoreClient):
                     continue
                 self._machine.expect(question.command, command)
             if not self._member_service.relay(peer, question):
-                self._leader_service.ask(question, lambda answer: self._send_message(peer, answer))
+                self._leader_service.ask(question, reply)
 
     def _may_propose(self, peer: str, command: Command) -> bool:
         """Whether a command concerns a session of the node that sent it, or comes from a replica.
@@ -515,7 +524,7 @@ class RaftStore(StoreClient):
         self._leadership_transfer.notice()
         leader, term = self._replica.leader, self._replica.raft.term
         if leader != self._leader:
-            self._member_service.leader_changed()
+            self._member_service.leader_changed(leader)
         self._leader_is(leader, term)
 
     # Time and shutdown

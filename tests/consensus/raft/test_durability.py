@@ -99,10 +99,19 @@ def test_several_writes_are_outstanding_and_each_releases_what_waited_for_it() -
     assert replies(cluster, "b") == []
     cluster.sync("a", 2)
     cluster.pump("a")
-    assert replies(cluster, "b") == [(True, 1), (True, 2)]
+    assert replies(cluster, "b") == [(True, 2)]  # one reply for both
     cluster.sync("a")
     cluster.pump("a")
     assert replies(cluster, "b") == [(True, 3)]
+
+
+def test_the_acknowledgement_of_a_late_message_does_not_replace_that_of_later_entries() -> None:
+    cluster = Cluster(checked=False)
+    cluster.hand("b", "a", AppendRequest(1, 1, 0, 0, 0, batch((1, b"x"), (1, b"y"))))
+    cluster.hand("b", "a", AppendRequest(1, 1, 0, 0, 0, batch((1, b"x"))))
+    cluster.sync("a")
+    cluster.pump("a")
+    assert replies(cluster, "b") == [(True, 2), (True, 1)]
 
 
 def test_a_repeated_message_is_not_acknowledged_before_the_first_one_is_durable() -> None:
@@ -113,7 +122,7 @@ def test_a_repeated_message_is_not_acknowledged_before_the_first_one_is_durable(
     assert replies(cluster, "b") == []
     cluster.sync("a")
     cluster.pump("a")
-    assert replies(cluster, "b") == [(True, 1), (True, 1)]
+    assert replies(cluster, "b") == [(True, 1)]
     cluster.hand("b", "a", message)
     assert replies(cluster, "b") == [(True, 1)]
 

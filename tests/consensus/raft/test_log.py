@@ -149,3 +149,12 @@ def test_a_log_behaves_as_a_list_of_entries(actions: list[tuple[str, int, int]])
         for probe in range(log.base_index - 1, log.last_index + 2):
             entry = model.at(probe)
             assert log.term_at(probe) == (entry[0] if entry else None)
+
+
+def test_a_batch_is_shared_until_its_entries_are_replaced() -> None:
+    log = Log()
+    log.append(1, [b"x", b"y"])
+    assert log.batch_within(1, 10, 100) is log.batch(1, 2)
+    log.truncate(2)
+    log.append(2, [b"z"])
+    assert log.batch(1, 2) == EntryBatch(1, (TermRun(1, 1), TermRun(2, 1)), [b"x", b"z"])
