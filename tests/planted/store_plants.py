@@ -113,14 +113,10 @@ def stale_read() -> Planted:
 def acknowledged_before_fsync() -> Planted:
     """Written is taken for durable: the sync comes after the promise."""
 
-    async def sync(self: Replica) -> None:
-        try:
-            while self._written > self._durable and self._stopped is None:
-                covered = self._written
-                self._persisted(covered)
-                await self._storage.sync()
-        finally:
-            self._syncing = False
+    def sync(self: Replica, now: float) -> None:
+        self._persisted(self._written)
+        self._wake()
+        self._storage.start_sync(lambda error: None)
 
     return patch.object(Replica, "_sync", sync)
 

@@ -141,7 +141,7 @@ def a_read_waits_for_a_quorum() -> bool:
     leading.reads.add(1)
     leading.reads.begin_round(5, 0)
     leading._confirm_reads()
-    return leading.reads.pending()
+    return bool(leading.reads.rounds)
 
 
 def a_write_waits_for_the_disks() -> bool:
