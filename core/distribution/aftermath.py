@@ -5,7 +5,7 @@ the same peer meanwhile has to wait: a new link, and the signals that arrive. Th
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 
 from quorate.core.lanes.fragments import size_of
@@ -38,9 +38,7 @@ class Aftermaths:
     def __init__(self, in_slices: Callable[[Iterator[None]], object]) -> None:
         self._in_slices = in_slices
         self._waiting: dict[str, Aftermath] = {}
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._waiting
+        self.peers: Container[str] = self._waiting  # the names of those whose events wait
 
     def linked(self, name: str, lane: SignalLane) -> None:
         """There is a new link to this peer."""

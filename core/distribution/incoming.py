@@ -12,12 +12,13 @@ from typing import Any, Protocol
 from quorate.core.errors import Busy, CallCycle, CallError, DecodeError, NotCallable, RemoteError, ResultLost
 from quorate.core.lanes.fragments import Attached
 from quorate.core.lanes.signal_lane import SignalLane
+from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.slices import SLICE_S, URGENT
 from quorate.core.scheduling.call_context import check_cycle
-from quorate.core.values.pid import NOCONNECTION, NOPROC, Alias, Down, Pid
+from quorate.core.values.pid import NOCONNECTION, NOPROC, NUMBER_LIMIT, Alias, Down, Pid
 from quorate.core.values.text import exception_parts
 
 from . import signals
@@ -59,61 +60,78 @@ class Incoming:
         self._lane_to = remote.lane_to
         self._starting: set[asyncio.Task[None]] = set()  # for supervisors that other nodes are starting here
 
-    def handle(self, peer: PeerState, frame: bytes) -> Iterator[None] | None:
-        """Handle the signals in a frame, as long as the link lasts. If that takes long, returns the rest as steps for `in_slices`."""
+    def handle(self, sender: Peer, frame: bytes, rest: Iterator[Any] | None = None) -> Iterator[None] | None:
+        """Handle the signals in a frame for some milliseconds, as long as its link lasts.
+
+        If some are left then, returns steps for `in_slices`, which come back here with the `rest`.
+        The most frequent signals are recognised by their shape, which is faster than `signals.fields_of`.
+        """
+        peer, kernel = self._remote.peers.get(sender.name), self._kernel
+        if peer is None or peer.link_number != sender.link_number:
+            return None
+        calls, ends_at, self._size_bytes = 0, 0.0, 0
         try:
-            batch = iter(signals.decode(self._codec, frame))
-            if (len(frame) >= LARGE_BYTES or type(frame) is Attached) and (
-                sizes := signals.large_sizes(frame)
-            ):
-                batch = self._weighed(batch, sizes)
+            batch = rest or iter(signals.decode(self._codec, frame))
+            if rest is None and (len(frame) >= LARGE_BYTES or type(frame) is Attached):
+                batch = self._weighed(batch, sizes) if (sizes := signals.large_sizes(frame)) else batch
+            for signal in batch:
+                if peer.over:
+                    break
+                length, usual_call = len(signal) if type(signal) is list else 0, False
+                if length == 4:
+                    op, number, creation, value = signal
+                    if (
+                        type(op) is type(number) is type(creation) is int
+                        and creation == kernel.creation
+                        and type(value) is not Undecodable
+                    ):
+                        if (
+                            op == SEND
+                            and not self._size_bytes
+                            and (cell := kernel.cells.get(number)) is not None
+                        ):
+                            try:
+                                cell.accept(value)
+                            except Busy:
+                                self.dropped_messages += 1
+                            continue
+                        if op == REPLY:
+                            if (pending := self._calls.take(number)) is not None:
+                                pending.reply(value)
+                            continue
+                elif length == 11:
+                    op, to, creation, name, method, number, node, life, chain, args, kwargs = signal
+                    if usual_call := (
+                        type(op) is type(to) is type(creation) is type(number) is type(life) is int
+                        and op == CALL
+                        and type(name) is type(method) is type(node) is str
+                        and type(chain) is list
+                        and 0 <= to | creation | number | life < NUMBER_LIMIT
+                    ):
+                        self._on_call(
+                            peer, to, creation, name, method, number, node, life, chain, args, kwargs
+                        )
+                        if (calls := calls + 1) % _UNTIMED_CALLS:
+                            continue
+                if not usual_call and (fields := signals.fields_of(signal)) is not None:
+                    _HANDLERS[signal[0]](self, peer, *fields)
+                now = kernel.clock.monotonic()
+                ends_at = ends_at or now + URGENT * SLICE_S
+                if now > ends_at and not peer.over:
+                    return self._handle_rest(sender, frame, batch)
         except DecodeError as error:
             self._invalid(peer, error)
-            return None
-        return None if self._handle_some(peer, batch) else self._handle_rest(peer, batch)
+        return None
 
     def _weighed(self, batch: Iterator[Any], sizes: list[int]) -> Iterator[Any]:
         for signal, self._size_bytes in zip(batch, sizes, strict=False):
             yield signal
 
-    def _handle_rest(self, peer: PeerState, batch: Iterator[Any]) -> Iterator[None]:
+    def _handle_rest(self, sender: Peer, frame: bytes, rest: Iterator[Any]) -> Iterator[None]:
         while True:
             yield from repeat(None, self._kernel.config.slice_messages)  # ends this turn
-            if self._handle_some(peer, batch):
+            if self.handle(sender, frame, rest) is None:
                 return
-
-    def _handle_some(self, peer: PeerState, batch: Iterator[Any]) -> bool:
-        """Handle signals for some milliseconds. Returns whether the batch is done."""
-        calls, ends_at = 0, 0.0
-        self._size_bytes = 0
-        try:
-            for signal in batch:
-                if peer.over:
-                    break
-                if type(signal) is list and len(signal) == 4:  # the most frequent ones need fewer checks
-                    op, number, creation, value = signal
-                    if (
-                        type(op) is type(number) is type(creation) is int
-                        and creation == self._kernel.creation
-                    ):
-                        if op == SEND:
-                            self._deliver(peer, self._kernel.cells.get(number), value)
-                            continue
-                        if op == REPLY:
-                            self._on_reply(peer, number, creation, value)
-                            continue
-                if signals.is_usual_call(signal):
-                    self._on_call(peer, *signal[1:])
-                elif (fields := signals.fields_of(signal)) is not None:
-                    _HANDLERS[signal[0]](self, peer, *fields)
-                if signal[0] != CALL or not (calls := calls + 1) % _UNTIMED_CALLS:
-                    now = self._kernel.clock.monotonic()
-                    ends_at = ends_at or now + URGENT * SLICE_S
-                    if now > ends_at:
-                        return peer.over
-        except DecodeError as error:
-            self._invalid(peer, error)
-        return True
 
     def _invalid(self, peer: PeerState, error: DecodeError) -> None:
         self._log.error("%s sent an invalid signal, so the link is closed: %.1000s", peer.name, error)
@@ -179,7 +197,7 @@ class Incoming:
         trace: str | None = None,
     ) -> None:
         kernel, reply = self._kernel, None
-        cell = kernel.named(name) if name else self._cell(to, creation)
+        cell = kernel.named(name) if name else kernel.cells.get(to) if creation == kernel.creation else None
         chain = signals.chain_of(plain_chain, peer.name, peer.creation) if plain_chain else ()
         if reply_id:
             # A caller that is no process has no other signals that its reply could overtake.
@@ -188,7 +206,10 @@ class Incoming:
                 self._kernel, self._lane_to, reply_node or peer.name, reply_creation, reply_id, *pair
             )
         try:
-            request = Request(method, *signals.arguments(args, kwargs), reply, chain, trace)
+            if type(args) is list and type(kwargs) is dict and not kwargs:
+                request = Request(method, tuple(args), kwargs, reply, chain, trace)
+            else:
+                request = Request(method, *signals.arguments(args, kwargs), reply, chain, trace)
         except DecodeError as error:
             self._log.warning(
                 "a call of %.100s from %s was refused because its arguments cannot be decoded: %.1000s",
@@ -210,6 +231,8 @@ class Incoming:
                 return
             if chain and type(plain_chain[0]) is not int:
                 check_cycle(chain, cell.pid)
+            if reply is not None and cell.serve(request):
+                return
             if self._size_bytes:
                 cell.accept_large(request, self._size_bytes)
             else:
@@ -268,13 +291,11 @@ class Incoming:
         pending.fail(error)
 
     def _on_forwarded(self, peer: PeerState, reply_id: int, creation: int, node: str) -> None:
-        pending = self._calls.take(reply_id) if creation == self._kernel.creation else None
-        if pending is None:
-            return
         now = self._remote.peers.get(node)
         if node == self._kernel.name or now is None or not now.link_number:
             now = peer  # forwarded to this node, or to one without a link: only the loss of `peer` is noticed
-        self._calls.put(reply_id, now, pending)
+        if creation == self._kernel.creation:
+            self._calls.move(reply_id, now)
 
     # -- links and monitors --------------------------------------------------------------------------------
 

@@ -35,13 +35,16 @@ class PendingCalls:
                     number >> 1 for number in struct.unpack(f">{_IDS}Q", self._entropy.token(8 * _IDS))
                 ]
             reply_id = self._ids.pop()
-        self.put(reply_id, peer, pending)
-        return reply_id
-
-    def put(self, reply_id: int, peer: PeerState, pending: PendingCall) -> None:
         peer.calls[reply_id] = pending
         self._peers[reply_id] = peer
         pending.forget = partial(self.take, reply_id)
+        return reply_id
+
+    def move(self, reply_id: int, to: PeerState) -> None:
+        """From now on, the call with this number, if there is one, belongs to another peer."""
+        if (peer := self._peers.get(reply_id)) is not None:
+            to.calls[reply_id] = peer.calls.pop(reply_id)
+            self._peers[reply_id] = to
 
     def take(self, reply_id: int) -> PendingCall | None:
         """Remove the call with this number and return it, or None."""

@@ -79,7 +79,7 @@ class RemoteProcesses:
     def needs(self, name: str) -> bool:
         """Whether processes of this node use the link to this node."""
         peer = self.peers.get(name)
-        return name in self._aftermaths or (peer is not None and peer.in_use())
+        return name in self._aftermaths.peers or (peer is not None and peer.in_use())
 
     def not_reached(self, name: str) -> None:
         """No link to this node could be made for the signals that wait for one."""
@@ -87,9 +87,9 @@ class RemoteProcesses:
 
     def received(self, peer: Peer, frame: bytes) -> None:
         """Handle a frame from a peer. An invalid frame closes the link."""
-        if peer.name in self._aftermaths:
-            self._aftermaths.hold(peer, frame, self._received)
-        elif (rest := self._received(peer, frame)) is not None:
+        if peer.name in self._aftermaths.peers:
+            self._aftermaths.hold(peer, frame, self.incoming.handle)
+        elif (rest := self.incoming.handle(peer, frame)) is not None:
             self._aftermaths.begin(peer.name, rest, self.peers[peer.name].lane)
 
     def _link_up(self, peer: Peer, lane: SignalLane, on_reported: Callable[[], object]) -> None:
@@ -155,12 +155,6 @@ class RemoteProcesses:
             yield
         self.kernel.signal(on_reported)
 
-    def _received(self, sender: Peer, frame: bytes) -> Iterator[None] | None:
-        peer = self.peers.get(sender.name)
-        if peer is not None and peer.link_number == sender.link_number:
-            return self.incoming.handle(peer, frame)
-        return None
-
     # -- outgoing signals, for the kernel (see `Remote`) ---------------------------------------------------
 
     def send(
@@ -184,7 +178,7 @@ class RemoteProcesses:
             fields = [signals.SEND_NAME, to.name, message]
         attachments: list[bytes] = []
         try:
-            payload = self.kernel.codec.encode_attached(fields, attachments)
+            payload = self.kernel.codec.encode_attached(fields, attachments, "message", (message,))
         except EncodeError:
             self.kernel.codec.encode(message)  # its error names the part of the message
             raise
@@ -197,56 +191,59 @@ class RemoteProcesses:
                 suspend(self.kernel, peer.lane, sender, receiver)
 
     def request(self, to: Pid | RemoteName, request: Request, when_full: WhenFull = WhenFull.WAIT) -> None:
-        peer = self.peers.get(to.node) or self._begin(to.node)
-        if peer is None:
-            request.fail(self._not_linked(to.node))
-            return
-        if isinstance(to, RemoteName):
-            serial, life, name, receiver = 0, peer.creation, to.name, None if to.name else 0
-        elif to.creation == peer.creation or self._expected(peer, to.creation):
+        call = request.method, request.args, request.kwargs, request.chain, request.trace
+        self.send_call(to, *call, request.caller, when_full)
+
+    def send_call(
+        self,
+        to: Pid | RemoteName,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        chain: tuple[Pid, ...],
+        trace: object,
+        caller: Caller | None,
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> None:
+        kernel, peer = self.kernel, self.peers.get(to.node) or self._begin(to.node)
+        receiver: int | None
+        if (
+            peer is not None
+            and isinstance(to, Pid)
+            and (to.creation == peer.creation or self._expected(peer, to.creation))
+        ):
             serial, life, name, receiver = to.serial, to.creation, "", to.serial
+        elif peer is not None and isinstance(to, RemoteName):
+            serial, life, name, receiver = 0, peer.creation, to.name, None if to.name else 0
         else:
-            request.fail(no_process(to) if to.creation < peer.creation else self._not_linked(to.node))
+            if caller is not None:
+                ended = peer is not None and isinstance(to, Pid) and to.creation < peer.creation
+                caller.fail(no_process(to) if ended else self._not_linked(to.node))
             return
-        caller, sender = request.caller, CURRENT_PID.get()
-        if isinstance(caller, PendingCall):  # if this raises, the caller cleans up
-            reply_id, node, creation = self.calls.add(peer, caller), "", self.kernel.creation
-        elif isinstance(caller, RemoteReply):
-            reply_id, node, creation = caller.reply_id, caller.node, caller.creation
-        else:
-            reply_id, node, creation = 0, "", 0
-        chain = (
-            signals.plain_chain(request.chain, self.kernel.name, self.kernel.creation)
-            if request.chain
-            else []
-        )
+        reply_id, node, creation = 0, "", 0
+        if caller is not None:
+            if isinstance(caller, PendingCall):  # if the rest raises, the caller cleans up
+                reply_id, creation = self.calls.add(peer, caller), kernel.creation
+            elif isinstance(caller, RemoteReply):
+                reply_id, node, creation = caller.reply_id, caller.node, caller.creation
+        callers = signals.plain_chain(chain, kernel.name, kernel.creation) if chain else []
+        fields = [CALL, serial, life, name, method, reply_id, node, creation, callers, [*args], {**kwargs}]
+        if trace is not None and portable(trace):
+            fields.append(trace)
         attachments: list[bytes] = []
-        fields = [CALL, serial, life, name, request.method, reply_id, node, creation, chain]
-        payload = self._with_arguments(fields, request.args, request.kwargs, attachments, request.trace)
+        try:
+            payload = kernel.codec.encode_attached(fields, attachments, "arguments", None if kwargs else args)
+        except EncodeError:
+            kernel.codec.encode_call(args, kwargs)  # its error names the argument
+            raise
+        sender = CURRENT_PID.get()
         full = peer.lane.send_signal(
             payload, sender.serial if sender else 0, receiver, attachments, when_full
         )
         if node:
             self._tell_forwarded(peer, node, creation, reply_id)
         elif full and caller is None and when_full is WhenFull.WAIT:  # a caller waits anyway
-            suspend(self.kernel, peer.lane, sender, receiver)
-
-    def _with_arguments(
-        self,
-        fields: list[Any],
-        args: tuple[Any, ...],
-        kwargs: Mapping[str, Any],
-        attachments: list[bytes],
-        trace: object = None,
-    ) -> bytes:
-        fields += list(args), dict(kwargs)
-        if trace is not None and portable(trace):
-            fields.append(trace)
-        try:
-            return self.kernel.codec.encode_attached(fields, attachments, "arguments")
-        except EncodeError:
-            self.kernel.codec.encode_call(args, kwargs)  # its error names the argument
-            raise
+            suspend(kernel, peer.lane, sender, receiver)
 
     def _tell_forwarded(self, to: PeerState, node: str, creation: int, reply_id: int) -> None:
         """The caller of a forwarded call has to know which node may be lost."""
@@ -263,10 +260,20 @@ class RemoteProcesses:
             pending.fail(self._not_linked(node))
             return
         attachments: list[bytes] = []
-        fields = [signals.START, name, self.calls.add(peer, pending), self.kernel.creation]
-        peer.lane.send_signal(
-            self._with_arguments(fields, args, kwargs, attachments), current_sender(), 0, attachments
-        )
+        fields = [
+            signals.START,
+            name,
+            self.calls.add(peer, pending),
+            self.kernel.creation,
+            [*args],
+            {**kwargs},
+        ]
+        try:
+            payload = self.kernel.codec.encode_attached(fields, attachments, "arguments")
+        except EncodeError:
+            self.kernel.codec.encode_call(args, kwargs)  # its error names the argument
+            raise
+        peer.lane.send_signal(payload, current_sender(), 0, attachments)
 
     def link(self, source: Pid, target: Pid) -> None:
         peer, gone = self._living(target)

@@ -46,7 +46,7 @@ class RemoteReply:
         try:
             try:
                 payload = self._kernel.codec.encode_attached(
-                    [REPLY, self.reply_id, self.creation, value], attachments, "result"
+                    [REPLY, self.reply_id, self.creation, value], attachments, "result", (value,)
                 )
             except EncodeError:
                 self._kernel.codec.encode(value, "result")  # its error names the part of the result

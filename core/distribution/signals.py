@@ -146,20 +146,6 @@ def fields_of(signal: Any) -> list[Any] | None:
     return signal[1:end]
 
 
-def is_usual_call(signal: Any) -> bool:
-    """Whether this is a valid call without additional fields: a faster `fields_of`."""
-    if type(signal) is not list or len(signal) != 11:
-        return False
-    op, to, creation, name, method, reply_id, reply_node, reply_creation, chain, _, _ = signal
-    return (
-        type(op) is type(to) is type(creation) is type(reply_id) is type(reply_creation) is int
-        and op == CALL
-        and type(name) is type(method) is type(reply_node) is str
-        and type(chain) is list
-        and 0 <= to | creation | reply_id | reply_creation < NUMBER_LIMIT
-    )
-
-
 def arguments(args: object, kwargs: object) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Return the arguments of a call. Raises `DecodeError`."""
     if (

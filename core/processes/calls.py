@@ -126,10 +126,12 @@ class PendingCall:
             self.future.set_exception(error)
 
     def close(self) -> None:
-        """Drop the future, because the caller has stopped waiting.
+        """Drop the future and the call's number, because the caller has stopped waiting without a result.
 
         An exception in a future whose traceback refers back to that future would be freed late.
         """
+        if self.forget is not None:
+            self.forget()
         self.future = _OVER
 
     def expire(self, timeout_s: float) -> None:
@@ -164,25 +166,41 @@ class Deadlines:
     def __len__(self) -> int:
         return sum(len(waiting) for waiting in self._waiting.values())
 
-    def add(self, timeout_s: float, call: PendingCall) -> None:
-        """Expire `call` after `timeout_s` seconds, unless it is discarded first. Raises `ValueError` for NaN."""
-        waiting = self._waiting.get(timeout_s)
-        if waiting is None:
-            check_delay(timeout_s)
-            waiting = self._waiting[timeout_s] = {}
-        waiting[call] = self._clock.monotonic() + timeout_s
-        if timeout_s not in self._timers:
-            self._timers[timeout_s] = self._clock.call_later(timeout_s, self._due, timeout_s)
+    async def wait_for(
+        self, call: PendingCall, timeout_s: float | None, begin: Callable[[PendingCall], None] | None = None
+    ) -> Any:
+        """Begin a call and wait for the reply. However the wait ends, all state of the call is removed.
 
-    def discard(self, timeout_s: float, call: PendingCall) -> None:
-        waiting = self._waiting.get(timeout_s)
-        if waiting is not None:
-            waiting.pop(call, None)
-            if not waiting and len(self._waiting) > LENGTHS_LIMIT:
-                del self._waiting[timeout_s]
-                timer = self._timers.pop(timeout_s, None)
-                if timer is not None:
-                    timer.cancel()
+        Raises `ValueError` if `timeout_s` is NaN.
+        """
+        if timeout_s is not None:
+            if timeout_s not in self._timers:
+                self._start_timer(timeout_s)
+            self._waiting[timeout_s][call] = self._clock.monotonic() + timeout_s
+        try:
+            if begin is not None:
+                begin(call)
+                if call.future.done():  # yield even so, so that a polling caller cannot starve the others
+                    await asyncio.sleep(0)
+            return await call.future
+        except BaseException:
+            call.close()
+            raise
+        finally:
+            if timeout_s is not None and (waiting := self._waiting.get(timeout_s)) is not None:
+                waiting.pop(call, None)
+                if not waiting and len(self._waiting) > LENGTHS_LIMIT:
+                    self._stop_timer(timeout_s)
+
+    def _start_timer(self, timeout_s: float) -> None:
+        check_delay(timeout_s)
+        self._waiting.setdefault(timeout_s, {})
+        self._timers[timeout_s] = self._clock.call_later(timeout_s, self._due, timeout_s)
+
+    def _stop_timer(self, timeout_s: float) -> None:
+        del self._waiting[timeout_s]
+        if (timer := self._timers.pop(timeout_s, None)) is not None:
+            timer.cancel()
 
     def close(self) -> None:
         for timer in self._timers.values():
@@ -241,6 +259,20 @@ class Remote(Protocol):
     def request(
         self, to: Pid | RemoteName, request: Request, when_full: WhenFull = WhenFull.WAIT
     ) -> None: ...
+
+    def send_call(
+        self,
+        to: Pid | RemoteName,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        chain: tuple[Pid, ...],
+        trace: object,
+        caller: Caller | None,
+        when_full: WhenFull = WhenFull.WAIT,
+    ) -> None:
+        """`request` with the fields of a `Request`, so that a call or cast from this node needs none."""
+        ...
 
     def link(self, source: Pid, target: Pid) -> None: ...
 

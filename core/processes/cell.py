@@ -6,7 +6,7 @@ While a process is EXITING, its `finally` blocks and `terminate` run, and it rec
 DEAD, its name is released, and its links and monitors are notified. A dead cell never changes again.
 
 All signals reach a cell through its kernel, in the order in which they were sent. Users' code never runs in the stack
-of a sender, except for calls to idle servers (`call_inline`).
+of a sender, except for calls to idle servers (`call_inline`, `serve`).
 """
 
 import math
@@ -229,6 +229,13 @@ class Cell:
         then has to send it. Raises the errors that are meant for the caller.
         """
         return NOT_INLINE
+
+    def serve(self, request: Request) -> bool:
+        """Begin a call from another node in the turn in which it has arrived. Its caller gets the reply as usual.
+
+        If the process is not idle, returns False, and nothing has happened. Call this outside of all processes.
+        """
+        return False
 
     def begin_shutdown(self) -> None:
         """Called when the process has become EXITING. Has to stop its code, and then call `finish`."""

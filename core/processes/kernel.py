@@ -76,6 +76,7 @@ class Kernel:
         )
         self.task_cache = TaskCache(self.scheduler, clock)
         self.deadlines = Deadlines(clock)
+        self.wait_for = self.deadlines.wait_for
         self.cells: dict[int, Cell] = {}
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
@@ -410,28 +411,6 @@ class Kernel:
             with calls.traced_call(self.tracer, self.name, to, method) as request.trace:
                 return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
         return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
-
-    async def wait_for(
-        self,
-        pending: PendingCall,
-        timeout_s: float | None,
-        begin: Callable[[PendingCall], None] | None = None,
-    ) -> Any:
-        """Begin a call and wait for the reply. However the wait ends, all state of the call is removed."""
-        if timeout_s is not None:
-            self.deadlines.add(timeout_s, pending)
-        try:
-            if begin is not None:
-                begin(pending)
-                if pending.future.done():  # yield even so, so that a polling caller cannot starve the others
-                    await asyncio.sleep(0)
-            return await pending.future
-        finally:
-            if timeout_s is not None:
-                self.deadlines.discard(timeout_s, pending)
-            if pending.forget is not None:  # it was sent to another node
-                pending.forget()
-            pending.close()
 
     # -- links, monitors, exits ----------------------------------------------------------------------------
 

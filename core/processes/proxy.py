@@ -2,11 +2,13 @@
 
 A proxy has a pid and can be sent to, called and monitored like any other process. It has no mailbox: each message is
 passed synchronously, in the order of arrival, to a function of the library. That function forwards messages and has
-calls answered. It never runs users' code, except by `Cell.call_inline` of another process.
+calls answered. It never runs users' code, except by `Cell.serve` of another process.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import Context
+from types import MappingProxyType
+from typing import Any
 
 from quorate.core.errors import MailboxFull
 from quorate.core.processes.calls import Request, no_process
@@ -17,15 +19,17 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.values.pid import Pid
 
 Accept = Callable[[object], object]
+_NO_HANDLERS: Mapping[type, Accept] = MappingProxyType({})
 
 
 class Proxy(Cell):
     """A process without code of its own. `accept` gets each message, and each call or cast as a `Request`.
 
-    It ignores exit signals. It exits with its node, or by `stop_process`.
+    A type of message in `handlers` goes to its function there instead. The proxy ignores exit signals. It exits with its node, or
+    by `stop_process`.
     """
 
-    __slots__ = ("_accept", "_error", "_waiting", "_waiting_bytes")
+    __slots__ = ("_accept", "_error", "_waiting", "_waiting_bytes", "handlers")
 
     def __init__(
         self,
@@ -40,6 +44,7 @@ class Proxy(Cell):
     ) -> None:
         super().__init__(kernel, pid, Context(), label)
         self._accept = accept
+        self.handlers: Mapping[type, Callable[[Any], object]] = _NO_HANDLERS
         self._waiting = waiting
         self._waiting_bytes = waiting_bytes
         self._error = error
@@ -53,7 +58,7 @@ class Proxy(Cell):
                 or ((size := self._waiting()) < limit.messages and self._waiting_bytes() < limit.size_bytes)
                 or self.kernel.mailboxes.admits(self, limit, message, size, self._error)
             ):
-                self._accept(message)
+                self.handlers.get(type(message), self._accept)(message)
         elif type(message) is Request:
             message.fail(no_process(self.pid))
 

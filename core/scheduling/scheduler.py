@@ -2,8 +2,8 @@
 
 However many processes are ready, the queue takes one callback of the event loop per turn. Each process handles at
 most `slice_messages` before the next one runs. After `turn_messages` the queue returns to the loop, so that sockets
-and timers are not starved. Calls to idle servers are handled in their callers' turns, up to `turn_messages` of them;
-further calls go through the queue. A process never runs inside another step of itself.
+and timers are not starved. Calls to idle servers are handled in their callers' turns or on arrival, up to `turn_messages`
+of them; further calls go through the queue. A process never runs inside another step of itself.
 """
 
 import asyncio
@@ -164,17 +164,21 @@ class Scheduler:
             tick = monitor.tick
             try:
                 budget -= process.run(min(budget, self.slice_messages)) + 1
-            except BaseException as error:
-                log.exception("bug in quorate: a turn of %s failed", process.describe())
-                process.broken(error)
-                if isinstance(error, KeyboardInterrupt):
-                    self.pass_on(error)
+            except BaseException as error:  # noqa: BLE001 -- it ends the process, not the node
+                self.turn_failed(process, error)
             if monitor.tick != tick:
                 self.ticked(process, tick)
                 if self._clock.monotonic() - self._turned > TURN_S:
                     break
         if ready and not self._armed:
             self.arm()
+
+    def turn_failed(self, process: Runnable, error: BaseException) -> None:
+        """End a process whose turn has raised."""
+        log.error("bug in quorate: a turn of %s failed", process.describe(), exc_info=error)
+        process.broken(error)
+        if isinstance(error, KeyboardInterrupt):
+            self.pass_on(error)
 
     def ticked(self, process: Timed, tick: float, where: str = "") -> None:
         """Report a process if it has blocked the loop for too long.

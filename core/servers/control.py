@@ -14,6 +14,7 @@ from contextvars import Context
 from typing import Any, Protocol, TypeVar, overload
 
 from quorate.core.errors import CalleeExited, CallError
+from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
@@ -74,6 +75,8 @@ class Controlled(Runnable, Protocol):
     scheduled: bool
 
     def call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any: ...
+
+    def serve(self, request: Request) -> bool: ...
 
     async def terminate_early(self, reason: object) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Handles calls to idle servers synchronously in the caller's turn of the event loop.
+"""Handles calls to idle servers synchronously in the caller's turn of the event loop, or in the turn in which they arrive.
 
 This makes a call cheap: it needs no queue and no wake-up, and a future only if the method has to wait. A call
 never overtakes a waiting message. The method runs in its own process's context, and an `async def` method
@@ -106,6 +106,43 @@ class InlineServerCell(ServerCell):
                 self.kernel.scheduler.ready.append(self)
                 self.kernel.scheduler.arm()
             raise
+
+    def serve(self, request: Request) -> bool:
+        """Take a turn for this call now, without the mailbox and the run queue. See `Cell.serve`."""
+        scheduler, name = self.kernel.scheduler, request.method
+        plain = self._plain.get(name)
+        if (
+            scheduler.inline_budget <= 0
+            or self.mailbox is not None
+            or self.scheduled
+            or self.state != ALIVE
+            or (plain is None and name not in self.server._quorate_methods)
+            or name in self.server._quorate_reentrant
+            or (self.optional is not None and not self._may_call_inline(self.optional))
+            or not (self.control is None or self.control.admits_inline())
+        ):
+            return False
+        self.scheduled, self._budget = True, 0
+        scheduler.inline_budget -= 1
+        tick = scheduler.monitor.tick
+        try:
+            if plain is None:
+                steps = self.context.run(self._begin, request)
+            else:
+                steps = self.context.run(self._begin_plain, request, plain)
+            if steps is None:
+                self.become_idle()
+            else:
+                self.driver = self.kernel.task_cache.of(self)
+                self.driver.begin(steps)
+        except BaseException as error:  # noqa: BLE001 -- as in a turn of the run queue
+            scheduler.turn_failed(self, error)
+        if scheduler.monitor.tick != tick:
+            scheduler.ticked(self, tick, f"in {name}")
+            scheduler.inline_budget = 0  # further calls go to the run queue, whose turns are limited in time
+        if scheduler.inline_budget <= scheduler.inline_limit // 2:
+            scheduler.renew_soon()
+        return True
 
     def become_idle(self) -> None:
         """As `ServerCell.become_idle`, with a shortcut for when no message has arrived in the meantime."""

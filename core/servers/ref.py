@@ -5,10 +5,12 @@ does not keep its process alive: the process may have exited already.
 """
 
 from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE
+from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.values.pid import Pid
 
 from .gen_server import GenServer
@@ -84,7 +86,14 @@ class Ref(Generic[S_co]):
                 return answer
         if getattr(method, "_quorate_drops_late", False):
             return await call_until(self, method, args, kwargs)
-        return await kernel.ask(pid, name, args, kwargs, self._timeout_s)
+        if pid.node == kernel.name or kernel.tracer is not None:
+            return await kernel.ask(pid, name, args, kwargs, self._timeout_s)
+        if chain := current_call_chain():
+            check_cycle(chain, pid)
+        send = partial(kernel.remote.send_call, pid, name, args, kwargs, chain, None)
+        return await kernel.wait_for(
+            PendingCall(kernel.loop.create_future(), name, pid), self._timeout_s, send
+        )
 
     def cast(
         self, method: Callable[Concatenate[S_co, P], object], /, *args: P.args, **kwargs: P.kwargs
@@ -97,8 +106,12 @@ class Ref(Generic[S_co]):
             name = method.__name__
         except AttributeError:
             raise _not_a_method(method) from None
-        tracer = self._kernel.tracer
-        self._kernel.request(self.pid, Request(name, args, kwargs, None, (), tracer and tracer.cast()))
+        kernel, pid = self._kernel, self.pid
+        trace = kernel.tracer and kernel.tracer.cast()
+        if type(pid) is Pid and pid.node != kernel.name:
+            kernel.remote.send_call(pid, name, args, kwargs, (), trace, None)
+        else:
+            kernel.request(pid, Request(name, args, kwargs, None, (), trace))
 
     def stream(
         self, method: Callable[Concatenate[S_co, P], AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs

@@ -190,7 +190,12 @@ class ServerCell(Cell):
                 if item is NOTHING:
                     return None
             self._budget -= 1
-            steps = self._begin(item)
+            if type(item) is Request and item.trace is None and (method := self._plain.get(item.method)):
+                if self.control is not None:
+                    self.control.begins(item)
+                steps = self._begin_plain(item, method)
+            else:
+                steps = self._begin(item)
             if steps is not None:
                 return steps
         return None
@@ -323,6 +328,28 @@ class ServerCell(Cell):
         except BaseException as error:  # noqa: BLE001 -- no exception of a method may stop the node
             self._failed(error, frames=3 if traced else 2)
             return None
+        return self._began(item, result)
+
+    def _begin_plain(self, request: Request, method: Callable[..., Any]) -> Steps | None:
+        """`_begin` for the most frequent message: an untraced call or cast of a `def` method, which usually ends here."""
+        self._current = request
+        try:
+            result = method(self.server, *request.args, **request.kwargs)
+        except BaseException as error:  # noqa: BLE001 -- as in `_begin`
+            self._failed(error, frames=1)
+            return None
+        if self.optional is not None or result is LATER or type(result) is CoroutineType:
+            return self._began(request, result)
+        self._current = NOTHING
+        if request.caller is not None:
+            try:
+                request.caller.reply(result)
+            except Exception as error:  # noqa: BLE001 -- as in `_begin`
+                self._react(request, error)
+        return None
+
+    def _began(self, item: Any, result: Any) -> Steps | None:
+        """A handler has returned `result`: the message is done, unless that has to be awaited."""
         if type(result) is not CoroutineType:
             if type(item) is Request or not isawaitable(result):
                 self._succeeded(result)

@@ -12,24 +12,26 @@ ATTACHED_BYTES = 256 * 1024  # from this size on
 _BREADTH = 16  # members of each list and dict that `has_large` looks at
 _DEPTH = 3
 _BYTES = (bytes, bytearray, memoryview)
-_OF_INTEREST = frozenset((*_BYTES, list, dict))
+OF_INTEREST = frozenset((*_BYTES, list, dict))  # types that may be large bytes, or contain some
 
 
-def has_large(parts: Iterable[Any], depth: int = _DEPTH) -> bool:
+def has_large(parts: Iterable[Any]) -> bool:
     """Whether there are large bytes among these, or near the beginning of their lists and dicts.
 
-    This runs for every message, so it does not look further.
+    This runs for most messages, so it does not look further.
     """
-    for part in parts:
-        if (kind := type(part)) is not int and kind in _OF_INTEREST and part:
-            if kind is list or kind is dict:
-                inner = part if kind is list else part.values()
-                if depth and has_large(
-                    inner if len(part) <= _BREADTH else islice(inner, _BREADTH), depth - 1
-                ):
+    depth = _DEPTH
+    while parts and depth >= 0:
+        inner: list[Any] = []
+        for part in parts:
+            if (kind := type(part)) is not int and kind in OF_INTEREST and part:
+                if kind is list:
+                    inner += part[:_BREADTH]
+                elif kind is dict:
+                    inner += islice(part.values(), _BREADTH)
+                elif len(part) >= ATTACHED_BYTES:
                     return True
-            elif len(part) >= ATTACHED_BYTES:
-                return True
+        parts, depth = inner, depth - 1
     return False
 
 
@@ -37,7 +39,7 @@ def detached(value: Any, attach: Callable[[bytes], object]) -> Any:
     """Return a copy of nested lists and dicts, in which all large bytes are replaced by `attach(data)`."""
     kind = type(value)
     if kind is list:
-        return [detached(part, attach) if type(part) in _OF_INTEREST else part for part in value]
+        return [detached(part, attach) if type(part) in OF_INTEREST else part for part in value]
     if kind is dict:
         return {key: detached(part, attach) for key, part in value.items()}
     if kind in _BYTES and len(value) >= ATTACHED_BYTES:

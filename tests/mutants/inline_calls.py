@@ -21,8 +21,37 @@ REENTRANT = (
     "servers/test_gen_server_turns.py::test_a_call_in_the_same_turn_of_the_loop_does_not_overtake_the_beginning_of_a_reentrant_one"
     "[simulation]"
 )
+ARRIVAL = "distribution/test_calls_on_arrival.py::test_"
 
 INLINE_CALLS = (
+    Mutant(
+        "a call on arrival is handled by a server at work",
+        "servers/inline_cell.py",
+        "            or self.scheduled\n",
+        "",
+        first=ARRIVAL + "a_call_waits_for_the_message_in_progress[simulation]",
+    ),
+    Mutant(
+        "a call on arrival overtakes a waiting message",
+        "servers/inline_cell.py",
+        "            or self.mailbox is not None\n            or self.scheduled\n",
+        "            or self._current is not NOTHING\n",
+        first=ARRIVAL + "a_call_does_not_overtake_a_cast[simulation]",
+    ),
+    Mutant(
+        "a call on arrival is handled though the gate is closed",
+        "servers/inline_cell.py",
+        "            or not (self.control is None or self.control.admits_inline())\n",
+        "",
+        first=ARRIVAL + "a_call_waits_while_the_gate_is_closed[simulation]",
+    ),
+    Mutant(
+        "calls on arrival are handled in a row without limit",
+        "servers/inline_cell.py",
+        "        scheduler.inline_budget -= 1\n",
+        "",
+        first=ARRIVAL + "calls_beyond_the_budget_of_a_turn_go_through_the_mailbox[simulation]",
+    ),
     Mutant(
         "a kept task is always taken for ready",
         "scheduling/task_driver.py",

@@ -259,10 +259,11 @@ def reordered_after_reconnect() -> Iterator[None]:
 def late_reply_delivered() -> Planted:
     """The number of a call that was given up is used for the next one, which gets the answer to the first."""
 
+    usual = PendingCalls.add
+
     def add(self: PendingCalls, peer: PeerState, pending: PendingCall) -> int:
-        number = next(number for number in itertools.count(1) if number not in self._peers)
-        self.put(number, peer, pending)
-        return number
+        self._ids = [next(number for number in itertools.count(1) if number not in self._peers)]
+        return usual(self, peer, pending)
 
     return patch.object(PendingCalls, "add", add)
 

@@ -1,16 +1,16 @@
 """The half of a `Codec` that turns values into bytes.
 
-`encode_attached` and `_extension` run for every message, so they repeat the few lines of `_pack` to save calls.
+`encode`, `encode_attached` and `_extension` run for every message, so they repeat the few lines of `_pack` to save calls.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, Flag
 from typing import Any
 
 from msgpack import ExtType, Packer
 
 from quorate.core.errors import DecodeError, EncodeError, TooLarge
-from quorate.core.values.attachments import detached, has_large
+from quorate.core.values.attachments import OF_INTEREST, detached, has_large
 from quorate.core.values.message_types import MessageTypes, field_names_of, is_model
 from quorate.core.values.text import exception_parts, safe_repr, text_of
 
@@ -64,24 +64,38 @@ class Encoder:
         Raises `EncodeError`, `TooLarge`.
         """
         outer, self._attached = self._attached, None
+        packers = self._packers
         try:
-            data = self._pack(value)
+            pack = packers.pop() if packers else self._packer()
+            data = pack(value)
         except Exception as error:  # the user's attributes and time zones may raise anything
             raise self._explain(value, what, error, failed) from error
         finally:
             self._attached = outer
+        if len(data) <= _BUFFER_BYTES:
+            packers.append(pack)
         if limited and len(data) > self._uncounted_bytes:
             self._check_size(data, what)
         return data
 
-    def encode_attached(self, fields: list[Any], attachments: list[bytes], what: str = "message") -> bytes:
-        """Like `encode`, but append large bytes to `attachments` (see `attachments.py`). They do not count for the limit."""
+    def encode_attached(
+        self,
+        fields: list[Any],
+        attachments: list[bytes],
+        what: str = "message",
+        values: Iterable[object] | None = None,
+    ) -> bytes:
+        """Like `encode`, but append large bytes to `attachments` (see `attachments.py`). They do not count for the limit.
+
+        `values` are the parts of `fields` that come from the user, if the caller knows them. Most need no search.
+        """
         outer = self._attached
         self._attached = attachments
         packers = self._packers
         try:
             pack = packers.pop() if packers else self._packer()
-            data = pack(detached(fields, self._attach) if has_large(fields) else fields)
+            large = (values is None or not OF_INTEREST.isdisjoint(map(type, values))) and has_large(fields)
+            data = pack(detached(fields, self._attach) if large else fields)
             size = len(data)
             if size <= _BUFFER_BYTES:
                 packers.append(pack)

@@ -260,7 +260,7 @@ def test_frames_that_have_been_handled_do_not_count_as_waiting(play: Play) -> No
         a._remote.received(world._links[a.name].peers[b.name], pack([DEMONITOR, 1]))
         assert waiting.held_bytes > 0
         await world.settle()
-        assert b.name not in a._remote._aftermaths
+        assert b.name not in a._remote._aftermaths.peers
         assert waiting.held_bytes == 0
 
     play.two(main, ProcessConfig(slice_messages=SLICE))
