@@ -8,33 +8,35 @@ pass through the codec at the moment of the reply, as for a call from another no
 
 To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
 in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them, and so does a node of an earlier
-release. So moves, lost links and lost leases need nothing of their own here.
+release. So moves, lost links and lost leases need nothing of their own here. Only a call that has begun immediately gets a
+`DirectAnswer`.
 """
 
 from collections.abc import Callable
-from contextvars import Context
-from functools import partial
+from functools import lru_cache
 from typing import cast
 
 from quorate.core import (
     CalleeExited,
     Codec,
     DecodeError,
+    EncodeError,
     Pid,
     ProcessControl,
+    Request,
     ResultLost,
     TooLarge,
     encode_value,
 )
+from quorate.core.distribution.call_results import VALUE
 from quorate.core.processes.calls import PendingCall
-from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.processes.kernel import Kernel
-from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 from quorate.registry.records.keys import decode_name
 
-from .messages import ANSWER, DirectAnswer, DirectCall, encode_failure
+from .messages import DirectCall, encode_failure
 from .transport import SingletonTransport
 
+KEPT_ROUTERS = 1024  # pids of callers' routers, which are slow to create
 MOVED = "handed_over"  # the exit reason of a process whose object runs elsewhere now
 
 FindLocal = Callable[[bytes, int, bytes], ProcessControl | None]
@@ -68,10 +70,7 @@ class Encoding:
         self._set(encode_value(self._codec, value))
 
     def set_exception(self, error: Exception) -> None:
-        if isinstance(error, CalleeExited) and error.reason == MOVED and self._name:
-            text = f"{decode_name(self._name)!r} has moved before it replied to the call, so the outcome is unknown"
-            error = CalleeExited(text, MOVED)
-        self._set(encode_failure(self._codec, error))
+        self._set(_encode_failure(self._codec, error, self._name))
 
     def _set(self, reply: tuple[int, bytes]) -> None:
         self._reply, give, self._give = reply, self._give, None
@@ -79,42 +78,71 @@ class Encoding:
             give(*reply)
 
 
-def serve(kernel: Kernel, transport: SingletonTransport, find_local: FindLocal, call: DirectCall) -> None:
-    """Begin a call from another node now, or pass it on to the usual way."""
-    name, _, router_node, creation, serial, fence, sequence, _, _, arguments, chain, _, key, method = call
-    scheduler, codec, answer = kernel.scheduler, kernel.codec, NOT_INLINE
-    control = None if transport.acting or scheduler.inline_budget <= 0 else find_local(name, fence, key)
-    if control is not None and not (
-        (cell := control.cell).scheduled or cell.pid in chain or method in cell.server._quorate_reentrant
-    ):
+def _encode_failure(codec: Codec, error: Exception, name: bytes) -> tuple[int, bytes]:
+    if isinstance(error, CalleeExited) and error.reason == MOVED and name:
+        text = f"{decode_name(name)!r} has moved before it replied to the call, so the outcome is unknown"
+        error = CalleeExited(text, MOVED)
+    return encode_failure(codec, error)
+
+
+class Entrance:
+    """Where the `DirectCall`s of other nodes arrive."""
+
+    def __init__(self, kernel: Kernel, transport: SingletonTransport, find_local: FindLocal) -> None:
+        self.codec = kernel.codec
+        self.transport = transport
+        self._scheduler = kernel.scheduler
+        self._find_local = find_local
+        self._router = lru_cache(KEPT_ROUTERS)(Pid)
+
+    def arrived(self, call: DirectCall) -> None:
+        """Begin a call now, or pass it on to the usual way."""
+        name, _, node, creation, serial, fence, sequence, _, _, arguments, chain, _, key, method = call
+        is_open = not self.transport.acting and self._scheduler.inline_budget > 0
+        control = self._find_local(name, fence, key) if is_open else None
+        if control is not None and not (cell := control.cell).scheduled and cell.pid not in chain:
+            try:
+                args, kwargs = self.codec.decode(arguments)
+                if key:
+                    _, _, args, kwargs = args
+            except (DecodeError, TypeError, ValueError):
+                args = kwargs = None  # the usual way tells the caller
+            if type(args) is list and type(kwargs) is dict:
+                caller = DirectCaller(self, self._router(node, creation, serial), name, key, sequence)
+                if cell.serve(Request(method, tuple(args), kwargs, caller, tuple(chain))):
+                    return
+        self.transport.arrived(call.as_usual())
+
+
+class DirectCaller:
+    """The caller of a `DirectCall` that has begun on arrival. Its router ignores all replies but the first."""
+
+    __slots__ = ("_entrance", "_key", "_name", "_router", "_sequence")
+
+    def __init__(self, entrance: Entrance, router: Pid, name: bytes, key: bytes, sequence: int) -> None:
+        self._entrance = entrance
+        self._router = router
+        self._name = name
+        self._key = key
+        self._sequence = sequence
+
+    def reply(self, value: object) -> None:
+        entrance = self._entrance
+        try:  # the limit of the link may be lower than that of the codec
+            body = entrance.codec.encode(value, "result")
+            entrance.transport.post(self._router, [self._name, self._sequence, VALUE, body])
+        except (EncodeError, TooLarge) as error:
+            self._lost(error)
+
+    def fail(self, error: Exception) -> None:
         try:
-            args, kwargs = codec.decode_call(arguments)
-            if key:
-                _, _, args, kwargs = args
-        except (DecodeError, ValueError):
-            pass  # the usual way tells the caller
-        else:
-            context, tick = Context(), scheduler.monitor.tick
-            if chain:
-                context.run(CALL_CONTEXT.set, CallContext(tuple(chain)))
-            answer = context.run(control.call_inline, method, tuple(args), kwargs, partial(Encoding, codec))
-            # If calls take long, further ones go to the run queue, whose turns are limited in time.
-            scheduler.inline_budget = scheduler.inline_budget - 1 if scheduler.monitor.tick == tick else 0
-    if answer is NOT_INLINE:
-        transport.arrived(call.as_usual())
-        return
-    give = partial(_reply, transport, codec, Pid(router_node, creation, serial), name, sequence)
-    if type(answer) is PendingCall:
-        Encoding.pass_on(answer, key or name, give)
-    else:
-        give(*encode_value(codec, answer))
+            self._send_failure(error)
+        except TooLarge as too_large:
+            self._lost(too_large)
 
+    def _lost(self, why: Exception) -> None:
+        self._send_failure(ResultLost(f"the call was carried out, but its result cannot be sent: {why}"))
 
-def _reply(
-    transport: SingletonTransport, codec: Codec, router: Pid, name: bytes, sequence: int, *reply: object
-) -> None:
-    try:
-        transport.post(router, DirectAnswer((name, ANSWER, sequence, *reply, True)))
-    except TooLarge as error:  # for the link, whose limit may be lower than the codec's
-        lost = ResultLost(f"the call was carried out, but its result cannot be sent: {error}")
-        transport.post(router, DirectAnswer((name, ANSWER, sequence, *encode_failure(codec, lost), True)))
+    def _send_failure(self, error: Exception) -> None:
+        failure = _encode_failure(self._entrance.codec, error, self._key or self._name)
+        self._entrance.transport.post(self._router, [self._name, self._sequence, *failure])

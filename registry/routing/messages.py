@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.core import (
+    Caller,
     Code,
     Codec,
     DecodeError,
@@ -25,6 +26,7 @@ from quorate.core import (
     portable,
     record,
 )
+from quorate.core.distribution.call_results import VALUE
 from quorate.registry.errors import DoesNotStart
 from quorate.registry.records.singleton_records import Owner
 
@@ -109,10 +111,12 @@ class DirectCall(list[Any]):
         return _from_plain(self[: len(_CALL_KINDS)])
 
 
-class DirectAnswer(list[Any]):
-    """The reply to a `DirectCall` that began on arrival, as it is on the wire: the fields of any reply, and True."""
+DirectAnswer = list[Any]
+"""The reply to a `DirectCall` that began on arrival: the name, and the fields of a `CallAnswer`.
 
-    __slots__ = ()
+It is a plain list, because a node that sends such calls knows it. A later version may append fields.
+"""
+DIRECT_ANSWER_KINDS = [bytes, int, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,7 +249,7 @@ def teach(codec: Codec, exports: Exports) -> None:
     """Make a node able to exchange these messages with others. Repeated calls do nothing."""
     for kind, name in NAMES_ON_THE_WIRE.items():
         exports.export(kind, f"quorate.singleton.{FORMAT}.{name}")
-    for kind, to_plain in ((SingletonMessage, _to_plain), (DirectCall, list), (DirectAnswer, list)):
+    for kind, to_plain in ((SingletonMessage, _to_plain), (DirectCall, list)):
         codec.extend(kind, Code.SINGLETON_MESSAGE, to_plain, _from_plain)
 
 
@@ -282,13 +286,11 @@ _ANSWER_KINDS = [bytes, int, int, int, bytes]
 _DIRECT_KINDS = [*_CALL_KINDS, type(None), bytes, str]
 
 
-def _from_plain(plain: Any) -> SingletonMessage | DirectCall | DirectAnswer:
+def _from_plain(plain: Any) -> SingletonMessage | DirectCall:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
     kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
     if form == ANSWER and kinds[:5] == _ANSWER_KINDS:  # a later version may append fields
-        if kinds[5:6] == [bool]:
-            return DirectAnswer(plain[:6])
         return SingletonMessage(plain[0], CallAnswer(*plain[2:5]))
     if form == SENT and kinds[:14] == _DIRECT_KINDS:
         return DirectCall(plain[:14])
@@ -316,6 +318,23 @@ def decode_answer(codec: Codec, kind: int, body: bytes) -> tuple[Any, Exception 
     if kind == DOES_NOT_START:
         return None, DoesNotStart(str(codec.decode(body)))
     return decode_result(codec, kind, body)
+
+
+def give_answer(codec: Codec, caller: Caller, kind: int, body: bytes) -> None:
+    """Pass an answer to its caller. Raises `DecodeError` if it is invalid."""
+    if kind == VALUE:
+        try:
+            value = codec.decode(body)
+        except DecodeError:
+            pass  # `decode_answer` has the error for the caller
+        else:
+            caller.reply(value)
+            return
+    value, error = decode_answer(codec, kind, body)
+    if error is None:
+        caller.reply(value)
+    else:
+        caller.fail(error)
 
 
 def pack_content(codec: Codec, content: object) -> object:

@@ -122,8 +122,8 @@ class Route:
         self._held: list[RoutedMessage] = []  # they get their sequences when they are sent
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
-        # By sequence: calls that were sent and have no reply yet.
-        self._in_flight: dict[int, RoutedMessage] = {}
+        # By sequence: the bodies of calls that were sent and have no reply yet.
+        self._in_flight: dict[int, Any] = {}
         # By former host: replies up to this sequence may still be on their way from there.
         self._former: dict[Pid, int] = {}
 
@@ -152,12 +152,12 @@ class Route:
         self.waiting_bytes += self._weigh(body)
         return []
 
-    def send_call(self, body: object) -> tuple[Owner, int]:
-        """`send` for a call on a `steady` route. Returns the ownership to address it to, and its sequence."""
-        assert self.steady and self.label is not None
+    def send_call(self, body: object) -> int:
+        """`send` for a call on a `steady` route. Returns its sequence. It is addressed to `direct_to`."""
+        assert self.steady
         self._sequence += 1
-        self._in_flight[self._sequence] = RoutedMessage(self._sequence, body, True)
-        return self.label, self._sequence
+        self._in_flight[self._sequence] = body
+        return self._sequence
 
     def refuse_all(self, failure: Failure) -> list[Fail]:
         """Fail the messages that wait."""
@@ -173,12 +173,12 @@ class Route:
         self.waiting_bytes -= sum(self._weigh(message.body) for message in refused)
         return [Fail(message, failure) for message in refused]
 
-    def sent(self, sequence: int) -> RoutedMessage | None:
-        """The call with this sequence, if it is in flight."""
+    def sent(self, sequence: int) -> Any:
+        """The body of the call with this sequence if it is in flight, or None."""
         return self._in_flight.get(sequence)
 
-    def answered(self, sequence: int) -> RoutedMessage | None:
-        """The reply to a call arrived. Returns the call, or None if it was given up before."""
+    def answered(self, sequence: int) -> Any:
+        """The reply to a call arrived. Returns the body of the call, or None if it was given up before."""
         if sequence > self._settled_at and self.phase is Phase.DIRECT:
             self.steady = True
         return self._in_flight.pop(sequence, None)
@@ -303,7 +303,7 @@ class Route:
         self._sequence += 1
         message = RoutedMessage(self._sequence, body, call)
         if call:
-            self._in_flight[message.sequence] = message
+            self._in_flight[message.sequence] = body
         return Send(self.label, message)
 
     def _switch(self) -> list[Effect]:
@@ -347,7 +347,7 @@ class Route:
 
     def _fail_calls(self, up_to: int) -> list[Fail]:
         lost = [sequence for sequence in self._in_flight if sequence <= up_to]
-        return [Fail(self._in_flight.pop(sequence), Failure.UNKNOWN) for sequence in lost]
+        return [Fail(RoutedMessage(one, self._in_flight.pop(one), True), Failure.UNKNOWN) for one in lost]
 
     def _settle(self) -> list[Effect]:
         """Nothing from this node is in transit: send the held messages to the present owner, if there is one."""

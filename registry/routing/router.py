@@ -8,6 +8,7 @@ owner is still working on it.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -50,13 +51,14 @@ from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
-from quorate.registry.records.singleton_records import PATIENT_TRIES, OwnerRecord
+from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
-from .direct import Encoding, FindLocal, serve
+from .direct import Encoding, Entrance, FindLocal
 from .lost_links import LostLinks
 from .messages import (
+    DIRECT_ANSWER_KINDS,
     ENTITY,
     MESSAGE,
     SENT,
@@ -66,6 +68,7 @@ from .messages import (
     DirectCall,
     Plain,
     decode_answer,
+    give_answer,
     pack_content,
     size_of,
 )
@@ -83,6 +86,8 @@ from .route_machine import (
     SendFlush,
 )
 from .transport import SingletonTransport
+
+log = logging.getLogger("quorate.registry")
 
 UNSETTLED = (Phase.SWITCHING, Phase.CUT)  # a route that waits for an answer or a link
 AT_A_TICK = 100  # routes that repeat their flush in one tick: after a failover, thousands may be unsettled
@@ -141,9 +146,13 @@ class SingletonRef(Ref[S_co]):
             return self._call(method, args, kwargs)
 
     async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        kernel, name = self._kernel, method_name(method)
-        if kernel.tracer is None:
-            answer = self._proxy.call_directly(self.key, name, args, kwargs)
+        kernel, proxy, name = self._kernel, self._proxy, getattr(method, "__name__", None)
+        if type(name) is not str:
+            name = method_name(method)
+        owner = proxy.route.direct_to
+        if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
+            directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
+            answer = directly(owner, self.key, name, args, kwargs)
             if type(answer) is PendingCall:
                 return await kernel.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
@@ -281,13 +290,11 @@ class SingletonProxy:
 
     # Runs in the sender's stack
 
-    def call_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Take the direct way if it is open (see `direct.py`). Returns what `Cell.call_inline` does."""
-        router, owner = self.router, self.route.direct_to
-        if owner is None or router.transport.acting:
-            return NOT_INLINE
-        if owner.host.node != router.transport.pid.node:
-            return self._send_directly(key, method, args, kwargs)
+    def call_here(
+        self, owner: Owner, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Take the direct way to an owner on this node, if it is open (see `direct.py`). Returns what `Cell.call_inline` does."""
+        router = self.router
         scheduler, codec = router.kernel.scheduler, router.codec
         control = router.find_local(self.name, owner.fence, key) if scheduler.inline_budget > 0 else None
         if control is None:
@@ -304,33 +311,34 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
-        Encoding.pass_on(answer, key or self.name, partial(self._answer, waiting))
+        Encoding.pass_on(answer, key or self.name, partial(give_answer, codec, waiting))
         return waiting
 
-    def _send_directly(self, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def call_there(
+        self, owner: Owner, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """`call_here` for an owner on another node."""
         router, me = self.router, self.router.transport.pid
         if not self.route.steady or self.name in router.lost_links.unaware:
             return NOT_INLINE
-        if key:
-            args, kwargs = (key, method, list(args), kwargs), {}
-        arguments = router.codec.encode_call(args, kwargs)
+        try:
+            arguments = router.codec.encode(
+                [[key, method, [*args], kwargs], {}] if key else [[*args], kwargs]
+            )
+        except (EncodeError, TooLarge):  # the usual way reports it
+            return NOT_INLINE
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
-        owner, sequence = self.route.send_call(PendingMessage(None, waiting))
+        sequence = self.route.send_call(PendingMessage(None, waiting))
         envelope = (self.name, SENT, me.node, me.creation, me.serial, owner.fence, sequence, True)
-        content = (ENTITY if key else method, arguments, list(current_call_chain()), None)
+        content = (ENTITY if key else method, arguments, [*current_call_chain()], None)
         try:
             router.transport.post(owner.host, DirectCall((*envelope, *content, key, method)))
-        except (EncodeError, TooLarge):  # the usual way reports it
+        except (EncodeError, TooLarge):  # as above
             self.route.withdraw(sequence)
             return NOT_INLINE
         return waiting
-
-    def answered(self, sequence: int, kind: int, body: bytes) -> None:
-        """The reply to a call has arrived."""
-        if (message := self.route.answered(sequence)) is not None:
-            self._answer(message.body.caller, kind, body)
 
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
@@ -387,11 +395,12 @@ class SingletonProxy:
         self.report_lost_links()
         route = self.route
         if isinstance(item, CallAnswer):
-            self.answered(item.sequence, item.kind, item.body)
+            if (call := route.answered(item.sequence)) is not None:
+                give_answer(self.router.codec, call.caller, item.kind, item.body)
         elif isinstance(item, Bounce):
             message = item.parcel.message
             known = route.sent(message.sequence) if message.call else None
-            pending = known.body if known is not None else PendingMessage(None, None)
+            pending = known or PendingMessage(None, None)
             pending.content = message.body
             self.perform(route.bounced(RoutedMessage(message.sequence, pending, message.call)))
         elif isinstance(item, Flushed):
@@ -480,13 +489,6 @@ class SingletonProxy:
             if pending.caller is not None:
                 pending.caller.fail(RemoteError(*exception_parts(error)))
 
-    def _answer(self, caller: Caller, kind: int, body: bytes) -> None:
-        value, error = decode_answer(self.router.codec, kind, body)
-        if error is None:
-            caller.reply(value)
-        else:
-            caller.fail(error)
-
     def _fail(self, effect: Fail) -> None:
         if effect.message.call:
             effect.message.body.caller.fail(self._error(effect.failure))
@@ -548,8 +550,8 @@ class Router:
         self.lost_links = LostLinks(self.clock, transport.submit, self._proxies)
         self.closed = False
         self._backlog = Backlog(self.clock)
-        transport.handlers[DirectCall] = partial(serve, node.kernel, transport, find_local)
-        transport.handlers[DirectAnswer] = self._answered
+        transport.handlers[DirectCall] = Entrance(node.kernel, transport, find_local).arrived
+        transport.handlers[list] = self._answered
         self.codec.extend(SingletonRef, Code.SINGLETON_REF, lambda ref: ref.name, self._received_ref)
         self.codec.extend(EntityRef, Code.ENTITY_REF, lambda ref: [ref.name, ref.key], self._received_entity)
 
@@ -623,9 +625,13 @@ class Router:
             proxy.message_arrived(item)
 
     def _answered(self, answer: DirectAnswer) -> None:
-        name, _, sequence, kind, body, _ = answer
-        if (proxy := self._proxies.get(name)) is not None:
-            proxy.answered(sequence, kind, body)
+        if [*map(type, answer[:4])] != DIRECT_ANSWER_KINDS:
+            log.warning("%s dropped an invalid answer", self.transport.pid)
+            return
+        name, sequence, kind, body = answer[:4]
+        proxy = self._proxies.get(name)
+        if proxy is not None and (call := proxy.route.answered(sequence)) is not None:
+            give_answer(self.codec, call.caller, kind, body)
 
     def not_sent(self, host: Pid, name: bytes) -> None:
         if (proxy := self._proxies.get(name)) is not None:

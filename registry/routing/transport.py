@@ -77,7 +77,8 @@ class SingletonTransport:
         self._tasks = BackgroundTasks(node.kernel.loop)
         self.task = self._tasks.start  # for work that has to wait, and reports its result through `submit`
         self._subscription = node.on_nodes(self._node_event)
-        self.pid = start_proxy(node.kernel, self.arrived, "singletons").pid
+        process = start_proxy(node.kernel, self.arrived, "singletons")
+        self.pid, process.handlers = process.pid, self.handlers
 
     def submit(self, act: Callable[..., object], *args: Any) -> None:
         """Run `act(*args)` after the present action, and after everything that was submitted before."""
@@ -204,8 +205,6 @@ class SingletonTransport:
         """Handle a message from another node."""
         if type(message) is SingletonMessage:
             self.submit(self._reader.message_arrived, message.name, message.item)
-        elif (handle := self.handlers.get(type(message))) is not None:
-            handle(message)
         else:
             log.warning("%s dropped a message of an unknown type", self.pid)
 

@@ -112,7 +112,8 @@ class World:
         if call:
             self.calls.add(body)
         if call and self.route[node].steady:
-            owner, sequence = self.route[node].send_call(body)
+            owner, sequence = self.route[node].direct_to, self.route[node].send_call(body)
+            assert owner is not None
             envelope = Envelope(host_of(node), owner.fence, RoutedMessage(sequence, body, True))
             self.transmit(node, node_of(owner.host), Direct(envelope))
         else:
@@ -144,8 +145,8 @@ class World:
             assert isinstance(message, int)
             call = self.route[b].answered(message)
             if call is not None:
-                assert isinstance(call.body, tuple)
-                self.answered.add(call.body)
+                assert isinstance(call, tuple)
+                self.answered.add(call)
 
     def apply(self, node: int) -> None:
         if self.applied[node] == len(self.events):

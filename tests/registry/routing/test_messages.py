@@ -52,16 +52,14 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
     assert m._from_plain([*m._to_plain(message), None, "a field of a later version"]) == message
 
 
-def test_the_messages_of_the_direct_way_are_ordinary_ones_with_more_fields() -> None:
+def test_a_call_of_the_direct_way_is_an_ordinary_one_with_more_fields() -> None:
     """Earlier releases ignore these fields."""
     codec = make_codec()
     usual = m.SingletonMessage(NAME, envelope(m.PackedCall("add", b"arguments", (ROUTER,)), call=True))
     call = m.DirectCall([*m._to_plain(usual), None, b"key", "add"])
-    answer = m.DirectAnswer([*m._to_plain(m.SingletonMessage(NAME, m.CallAnswer(7, 0, b"5"))), True])
     assert call.as_usual() == usual
-    for message in (call, answer):
-        for arrived in (codec.decode(codec.encode(message)), m._from_plain([*message, "of a later version"])):
-            assert type(arrived) is type(message) and arrived == message
+    for arrived in (codec.decode(codec.encode(call)), m._from_plain([*call, "of a later version"])):
+        assert type(arrived) is m.DirectCall and arrived == call
 
 
 @pytest.mark.parametrize(
