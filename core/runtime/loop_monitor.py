@@ -27,7 +27,13 @@ STACK_FRAMES_LIMIT = 30  # in a report
 COLLECTIONS_LIMIT = 16
 LATE_LIMIT = 16  # late checks that are remembered
 TICK_LEAST_S = 0.005  # a thread cannot run more often while another one computes (`sys.getswitchinterval`)
-STEPS = ("Scheduler._turn", "TaskDriver._step", "InlineServerCell.call_inline", "StatemCell.call_inline")
+STEPS = (
+    "Scheduler._turn",
+    "TaskDriver._step",
+    "InlineServerCell.call_inline",
+    "InlineServerCell.serve",
+    "StatemCell.call_inline",
+)
 """The functions that run a step of a process, and report it if it is slow."""
 
 # Until when blocks were reported. Each node of a loop has a monitor, and all of them see the same block.
