@@ -87,6 +87,8 @@ class Member:
 
     `since`: the node has not started again since this revision, and still knows all states that it has had since then. 0
     says nothing.
+
+    `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
     """
 
     node: str
@@ -101,6 +103,7 @@ class Member:
     since: int = 0
     cordoned: bool = False
     stopping: bool = False
+    states_version: int = 1
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -134,8 +137,8 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     weight = float(member.weight)
     labels = member.labels
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
-    if labels.roles or labels.zone or labels.version or member.cordoned or member.stopping:
-        later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
+    later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
+    later.append(member.states_version)
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -177,5 +180,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 since,
                 cordoned,
                 stopping,
+                more[8] if len(more) > 8 and type(more[8]) is int else 1,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")
