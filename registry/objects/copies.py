@@ -11,11 +11,7 @@ from dataclasses import dataclass
 from quorate.core import Codec, QuorateError
 
 RECENT = 16  # copies that are watched until the end; each older one is examined when it leaves these
-_IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
-
-
-def can_change(value: object) -> bool:
-    return type(value) not in _IMMUTABLE
+IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
 
 
 @dataclass(slots=True, eq=False)

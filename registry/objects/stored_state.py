@@ -4,20 +4,21 @@ Its parts are named `<name>` for a value, and `<name>\\0<encoded key>` for a row
 returns a copy, and what is in memory is what will be stored.
 """
 
-from asyncio import Event
+from asyncio import Event, Future, get_running_loop
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NoReturn
 
 from quorate.core import Clock, Codec, QuorateError, Timer, slices
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.states.owned import FINAL, Loaded, Owned, Pending
+from quorate.registry.states.owned import Loaded, Owned, Save
 
-from .copies import Copies, can_change
+from .copies import IMMUTABLE, Copies
 
 SAVE_S = 1.0  # after which a change is saved if no reply has needed it
 AT_ONCE = 2000  # parts that are sorted into their tables in one turn of the loop
@@ -31,9 +32,12 @@ class Message:
     """Stands for one message while it is handled."""
 
     endless: bool = False  # a `@reentrant` stream: other changes cannot wait for its end
+    brief: bool = False  # it awaits nothing, so no timer can fire before its end
     over: bool = False
     before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
 
+
+Written = Callable[[Exception | None], object]
 
 CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("message", default=None)
 
@@ -177,11 +181,12 @@ class StoredState:
         self._assignments = 0
         self._replaced: dict[bytes, int] = {}  # tables since the last write, and `_assignments` before that
         self._unsaved: dict[bytes, bytes | None] = {}
-        self._saving: Pending[None] | None = None  # the last write
+        self._saving: Save | None = None  # the last write, until it has ended
+        self._waiting: dict[Save, list[Written]] = {}
+        self._error: Exception | None = None  # of the last write
         self._next_write: Event | None = None  # if somebody waits for it
         self._saved_at: float | None = None
         self._failure: Exception | None = None  # why the store will never have what is in memory
-        self._refused = False  # the store has refused a write
         self._first: dict[bytes, bytes] = {}  # to be saved with the first change
         self._closed = False
         self._timer: Timer | None = None
@@ -194,9 +199,10 @@ class StoredState:
 
     def get(self, name: str, default: Any = None) -> Any:
         """The value or the table with this name; `default` if there is no value and no row."""
-        if name not in self:
-            return self._default(_encoded(name), default)
-        return self[name]
+        part = _encoded(name)
+        if part in self._values:
+            return self._read(part, self._values[part])
+        return Table(self, part) if part in self._tables else self._default(part, default)
 
     def keys(self) -> list[str]:
         """The names that have a value or rows, sorted."""
@@ -212,6 +218,9 @@ class StoredState:
 
     def __setitem__(self, name: str, value: Any) -> None:
         part = _encoded(name)
+        if type(value) in IMMUTABLE and part not in self._tables:
+            self._change(part, self._encode(value), value)
+            return
         table = Table(self, part)
         new: dict[bytes, bytes | None]
         if isinstance(value, Table) and value._state._replaced.get(value._name, -1) >= value._assignments:
@@ -235,7 +244,8 @@ class StoredState:
         self[name] = {}
 
     def __contains__(self, name: str) -> bool:
-        return _encoded(name) in self._values or _encoded(name) in self._tables
+        part = _encoded(name)
+        return part in self._values or part in self._tables
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
@@ -263,12 +273,31 @@ class StoredState:
         await self._written()
 
     async def _written(self) -> None:
-        if (saving := self._saving) is not None:
-            await saving.result()
-            if self._saving is saving:
-                self._saving = None
-        if self._failure is not None:
-            raise self._failure
+        error = self._error or self._failure
+        if self._saving is not None:
+            written: Future[Exception | None] = get_running_loop().create_future()
+            self._when_written(partial(_resolve, written))
+            error = await written
+        if error is not None:
+            raise error
+
+    def _when_written(self, then: Written) -> None:
+        """Call `then` at the end of the last write, which is under way, with the reason why the store lacks the state, if any."""
+        assert self._saving is not None
+        self._waiting.setdefault(self._saving, []).append(then)
+
+    def _write_ended(self, save: Save, error: Exception | None) -> None:
+        if self._saving is save:
+            self._saving, self._error = None, error
+        refusal = self._token.refusal
+        if error is None and refusal is None:
+            self._saved_at = self._clock.monotonic()
+        elif error is not None and error is refusal:
+            self._failure = error
+            if self._owned.lasts() and self._alive() and not self._closed:
+                self._on_refusal(error)
+        for then in self._waiting.pop(save, ()):
+            then(error or self._failure)
 
     # For `Durable`
 
@@ -347,7 +376,7 @@ class StoredState:
 
     def _read(self, part: bytes, data: bytes) -> Any:
         value = self._codec.decode(data, limited=False)
-        if can_change(value):
+        if type(value) not in IMMUTABLE:
             self._watch(part, data, value)
         return value
 
@@ -415,7 +444,8 @@ class StoredState:
                 self._changing[message] = None
             if data is not None and self._first:
                 self._change(*self._first.popitem())
-            self._save_later()
+            if message is None or not message.brief:
+                self._save_later()
 
     def _save_later(self) -> None:
         if self._timer is None:
@@ -448,22 +478,14 @@ class StoredState:
         changes, self._unsaved = self._unsaved, {}
         self._changing.clear()
         self._replaced.clear()
-        if not changes or self._failure is not None or self._retired is not None:
-            return
+        if changes and self._failure is None and self._retired is None:
+            self._saving = Save(self._key, self._token, changes, self._write_ended)
+            self._owned.save(self._saving)
 
-        async def attempt() -> None:
-            if self._refused:  # these changes depend on those that were refused
-                return
-            try:
-                await self._owned.save(self._key, self._token, changes)
-            except FINAL as error:
-                self._failure, self._refused = error, True
-                if self._owned.lasts() and self._alive() and not self._closed:
-                    self._on_refusal(error)
-                raise
-            self._saved_at = self._clock.monotonic()
 
-        self._saving = self._owned.run(attempt)
+def _resolve(written: Future[Exception | None], error: Exception | None) -> None:
+    if not written.done():  # or its waiter was cancelled
+        written.set_result(error)
 
 
 def _message_in_progress() -> Message | None:

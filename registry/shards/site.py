@@ -73,12 +73,16 @@ class Site:
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock, transport.task)
         self.job_watch = JobWatch(store)
-        self.stores = Stores(store, self.groups, self.clock, transport.task, states)
+        self.stores = Stores(store, self.groups, self.clock, transport.task, states, self._readable)
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
+
+    def _readable(self) -> int:
+        """The latest format of states in the coordination store that all members can read."""
+        return min((member.states_version for member in self.directory.members.values()), default=1)
 
     async def kill_children(self) -> None:
         """Wait until no child process is left. Only then may the session be closed, which lets other nodes take over."""

@@ -11,7 +11,7 @@ from typing import cast
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
 
-from .port import KEYS_AT_ONCE, Changes, Fence, StateStore, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, SaveAll, StateStore, stale
 
 LOWEST = Fence(0, 0, 0)
 FENCES_AT_ONCE = 32  # that are read concurrently
@@ -109,6 +109,11 @@ class Adapted(CheckedStore):
 
     async def close(self) -> None:
         """The store belongs to the user."""
+
+
+def save_all_of(store: StateStore) -> SaveAll | None:
+    method = getattr(store, "save_all", None)
+    return cast("SaveAll", method) if callable(method) else None
 
 
 def must_exist(changes: Changes, since: Fence) -> bool:

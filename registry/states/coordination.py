@@ -1,46 +1,42 @@
 """States in the coordination store, which needs no other server. Every node keeps a copy of them in memory.
 
-A transaction has few operations, and a change may have many parts. So the parts of a state are hashed into `BUCKETS` records,
-and a change rewrites those that it touches.
+    sp/<owner>             the *head*: a fence of the present owner
+    sp/<owner><key>...     the records of a state (`buckets.py`); owner and key each begin with their length
 
-    sp/<owner>                 the fence
-    sp/<owner><key><bucket>    parts and their values; owner and key each begin with their length
+A change is computed from this node's copy, and its only guard is that the head is unchanged. That is enough, because:
+
+* Each write changes the head, unless it is in a batch and only replaces small buckets. Most are like that, and cost one put.
+* An owner begins by changing the head, and makes one write at a time. A node's copy has all that node's confirmed writes.
+* After a batch whose outcome is unknown, the head is changed before the copy is read again. The batch cannot take effect any more then.
 """
 
 import asyncio
-from collections import defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 
-from quorate.consensus import (
-    OPS_LIMIT,
-    VALUE_LIMIT_BYTES,
-    Delete,
-    Get,
-    KeyValue,
-    Op,
-    Put,
-    Store,
-    unchanged,
-)
-from quorate.core import TooLarge, pack, unpack
-from quorate.hashing import hash64
+from quorate.consensus import OPS_LIMIT, Delete, Get, KeyValue, Op, Put, Store, unchanged
+from quorate.core import QuorateError, TooLarge
 from quorate.registry.records.keys import PARTS, sized
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .port import KEYS_AT_ONCE, Changes, Fence, stale
+from . import buckets
+from .buckets import BUCKETS, LARGE_BYTES, ROW, ROWS_LIMIT, Touched
+from .guarded import Guarded, commit_all
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
 
-BUCKETS = 64  # another number would lose parts
+REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
 
 
 class CoordinationStates:
-    """The default `StateStore`, which also keeps all reminders."""
+    """The default `StateStore`, which also keeps all reminders. `readable()` is the version of `buckets.py` that all nodes know."""
 
     name = "the coordination store"
 
-    def __init__(self, store: Store, groups: TxnGroups) -> None:
+    def __init__(self, store: Store, groups: TxnGroups, readable: Callable[[], int]) -> None:
+        self.readable = readable
         self._store = store
         self._groups = groups
+        self._in_doubt: set[bytes] = set()  # owners in a batch that may yet take effect
 
     def knows(self, owner: bytes) -> bool:
         """Whether this node's copy of the store has a fence for the owner."""
@@ -50,54 +46,139 @@ class CoordinationStates:
         return fence_in(await self._store.get(_head(owner)))
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        buckets = await self._store.range(_head(owner) + sized(key))
-        return {part: value for bucket in buckets for part, value in _parts_in(bucket).items()}
+        return buckets.parts_in(await self._store.range(_head(owner) + sized(key)))
 
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
         """See `CheckedStore.key_pages`."""
         head = after = _head(owner)
         while True:
-            buckets = await self._store.page(head, after, KEYS_AT_ONCE)
-            yield [bucket.key[len(head) + 2 : -1] for bucket in buckets]
-            if len(buckets) < KEYS_AT_ONCE:
+            records = await self._store.page(head, after, KEYS_AT_ONCE)
+            states = [record.key[: _end(record.key, len(head))] for record in records]
+            yield [state[len(head) + 2 :] for state in states]
+            if len(records) < KEYS_AT_ONCE:
                 return
-            after = buckets[-1].key[:-1] + bytes([BUCKETS])
+            after = states[-1] + bytes([BUCKETS])
             await asyncio.sleep(0)
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
+        """See `StateStore`."""
+        changes: list[Guarded | None] = []
+        room_bytes = REWRITTEN_BYTES
+        for write in writes:
+            change = self._guarded(write) if room_bytes > 0 else None
+            changes.append(change)
+            if change is not None:
+                room_bytes -= change.size_bytes
+        try:
+            return await commit_all(self._store, changes)
+        except BaseException:
+            self._in_doubt.update(write.owner for write in writes)
+            raise
+
+    def _guarded(self, write: StateWrite) -> Guarded | None:
+        """The change for a batch. None if it may have to be refused, or has to wait."""
+        head, text = _head(write.owner), write.fence.text().encode()
+        item = self._store.peek(head).value
+        if item is None or item.value > text or write.owner in self._in_doubt:
+            return None
+        ops: list[Op] = []
+        keeps_head = True
+        for key, changes in write.states.items():
+            try:
+                own, only_replaces = self._changed(buckets.by_bucket(head + sized(key), changes), rows=True)
+            except QuorateError:
+                return None
+            ops += own
+            keeps_head &= only_replaces
+        if not keeps_head:
+            ops.append(Put(head, text))
+        return Guarded(unchanged(head, item.mod_revision), ops)
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         head = _head(owner)
-        touched: defaultdict[bytes, dict[bytes, bytes | None]] = defaultdict(dict)
-        for part, value in changes.items():
-            touched[head + sized(key) + bytes([hash64(part) % BUCKETS])][part] = value
-        paths = [head, *touched]
-        found = [self._store.peek(path).value for path in paths]
-        fresh = False  # whether `found` is from the store itself, not from this node's copy
+        touched = buckets.by_bucket(head + sized(key), changes)
+        item = self._store.peek(head).value
+        fresh = False  # whether `item` is from the store itself, not from this node's copy
         while True:
-            last = fence_in(found[0])
+            last = fence_in(item)
             # Without a fence, the owner was deleted.
             refused = bool(changes) if last is None else last > fence
             if refused and fresh:
                 raise stale(self, fence)
             then: list[Op] = []  # with a refusal, the transaction only checks this node's copy
+            whole = not changes
             if not refused:
                 then.append(Put(head, fence.text().encode()))
-                then += map(_changed, touched, found[1:], touched.values())
-            guard = map(unchanged, paths, [item.mod_revision if item else 0 for item in found])
+                if changes and owner not in self._in_doubt and item == self._store.peek(head).value:
+                    ops, whole = self._next_step(touched)
+                    then += ops
+            guard = unchanged(head, item.mod_revision if item else 0)
             try:
-                result = await self._groups.txn(self._store.session.id, guard, then, map(Get, paths))
+                result = await self._groups.txn(self._store.session.id, [guard], then, [Get(head)])
             except TooLarge as error:
-                raise _too_large("one change would rewrite", error.size_bytes, error.limit_bytes) from None
+                raise buckets.too_large(
+                    "one change would rewrite", error.size_bytes, error.limit_bytes
+                ) from None
             if result.succeeded and not refused:
-                return
-            found, fresh = found if result.succeeded else list(result.results), True
+                self._in_doubt.discard(owner)
+                if whole:
+                    return
+            item, fresh = result.results[0] if result.results else item, True
+
+    def _changed(self, touched: Touched, *, rows: bool) -> tuple[list[Op], bool]:
+        """The operations for these changes, and whether they only replace small buckets. Raises `TooLarge`."""
+        ops: list[Op] = []
+        only_replaces = True
+        for path, own in touched.items():
+            bucket = self._store.peek(path).value
+            if bucket is not None and len(bucket.value) < LARGE_BYTES:
+                ops += buckets.rewritten(path, (bucket,), own)
+                continue
+            only_replaces = False
+            records = [] if bucket is None else self._store.peek_range(path).value
+            by_rows = rows and records and self.readable() >= buckets.VERSION
+            ops += (by_rows and buckets.as_rows(path, records, own)) or buckets.rewritten(path, records, own)
+        return ops, only_replaces
+
+    def _next_step(self, touched: Touched) -> tuple[list[Op], bool]:
+        """The operations for these changes, and True. If they may be too many: those that fold a bucket first, and False."""
+        records = {path: len(self._store.peek_range(path).value) or 1 for path in touched}
+        parts = sum(map(len, touched.values()))
+        rows = parts <= ROWS_LIMIT
+        if sum(records.values()) + (parts if rows else 0) < OPS_LIMIT:
+            return self._changed(touched, rows=rows)[0], True
+        return self._folded(max(records, key=records.__getitem__)), False
+
+    def _folded(self, path: bytes) -> list[Op]:
+        records = self._store.peek_range(path).value
+        return buckets.rewritten(path, records, {}) if len(records) > 1 else []
+
+    async def fold_rows(self) -> None:
+        """Take all states back to version 1 of their format, whoever owns them. Raises `StoreError`."""
+        after = PARTS
+        while records := await self._store.page(PARTS, after, KEYS_AT_ONCE):
+            after = records[-1].key
+            for row in records:
+                if row.value.startswith(ROW):
+                    await self._fold(row)
+            await asyncio.sleep(0)
+
+    async def _fold(self, row: KeyValue) -> None:
+        head = row.key[: _end(row.key, len(PARTS))]
+        path = row.key[: _end(row.key, len(head)) + 1]
+        while (item := self._store.peek(head).value) is not None and (ops := self._folded(path)):
+            await self._store.txn([unchanged(head, item.mod_revision)], [Put(head, item.value), *ops])
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         head = _head(owner)
         while items := await self._store.range(head):
             if (last := fence_in(items[0])) is not None and last > fence:
                 raise stale(self, fence)
-            some = [Delete(item.key) for item in items[-OPS_LIMIT:]]  # the fence goes last
+            some: list[Op] = [Delete(item.key) for item in items[1 - OPS_LIMIT :]]  # the fence goes last
+            if len(some) < len(items):  # a late write must not bring a bucket back
+                some.append(Put(head, fence.text().encode()))
             await self._store.txn([unchanged(head, items[0].mod_revision)], some)
+        self._in_doubt.discard(owner)
 
     async def close(self) -> None:
         """The store belongs to the node."""
@@ -107,25 +188,6 @@ def _head(owner: bytes) -> bytes:
     return PARTS + sized(owner)
 
 
-def _parts_in(bucket: KeyValue | None) -> dict[bytes, bytes]:
-    flat = [] if bucket is None else unpack(bucket.value)
-    return dict(zip(flat[::2], flat[1::2], strict=True))
-
-
-def _changed(path: bytes, bucket: KeyValue | None, changes: Changes) -> Op:
-    """The operation that makes these changes to a bucket. Raises `TooLarge`."""
-    parts = {**_parts_in(bucket), **changes}
-    flat = [one for part, value in parts.items() if value is not None for one in (part, value)]
-    data = pack(flat)
-    if len(data) > VALUE_LIMIT_BYTES:
-        raise _too_large("one of its records would have", len(data), VALUE_LIMIT_BYTES)
-    return Put(path, data) if flat else Delete(path)
-
-
-def _too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:
-    return TooLarge(
-        f"the state is too large for the coordination store: {what} {size_bytes} bytes, over the limit of {limit_bytes}; "
-        "nothing was stored. Use a database: Node(states=...)",
-        size_bytes=size_bytes,
-        limit_bytes=limit_bytes,
-    )
+def _end(key: bytes, start: int) -> int:
+    """Where the `sized` part of a key ends that begins at `start`."""
+    return start + 2 + int.from_bytes(key[start : start + 2], "big")

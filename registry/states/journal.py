@@ -1,7 +1,8 @@
 """The journal of `states="voters"`: its records in the coordination store, and when they may be deleted. Pure.
 
     sv/o<owner>            the fence
-    sv/j<owner><revision>  one change; the revision is that of the fence which it has replaced, so keys are unique and in order
+    sv/j<owner><revision>  one change; the revision is that of the fence which it has replaced, so keys are unique and in order.
+                           In a batch, a number follows, because an owner may change several states
     sv/f                   the floor: records up to this revision may be gone
     sv/c                   the id of the cluster, so that a backup says which replicas belong to it
 
@@ -63,7 +64,7 @@ def floor_in(item: KeyValue | None) -> int:
 
 
 def after(revision: int, records: Sequence[KeyValue]) -> list[KeyValue]:
-    """The later records, oldest first. Records of one revision have different owners."""
+    """The later records, oldest first. Records of one revision change different states."""
     return sorted((one for one in records if one.mod_revision > revision), key=lambda one: one.mod_revision)
 
 

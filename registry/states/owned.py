@@ -1,7 +1,10 @@
 """How one ownership of a singleton or a partition reads and writes its stored states and its reminders.
 
-Operations run one at a time, in the order of their calls, each in a task that belongs to the node. A write is repeated until it
-succeeds or the ownership ends, even if its caller is gone. So while the ownership lasts, a read never meets a write in doubt.
+Operations run one at a time, in the order of their calls. A write is repeated until it succeeds or the ownership ends, even if its caller
+is gone. So while the ownership lasts, a read never meets a write in doubt.
+
+The first attempt at a save is part of a *batch*, which has the saves of all owners of the node, and is one commit. It needs no task of
+its own. If it fails, the save goes on alone like any other operation: in a task that belongs to the node, which finds out why.
 
 Before its first operation, an owner raises the fence in the store. After that, no late write of an earlier owner takes effect.
 That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
@@ -15,22 +18,36 @@ The coordination store gets the fence of a recent write, so that the next owner 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar, cast
 
-from quorate.consensus import Compare, Get, Op, Put, Store, StoreError, TxnResult, present, unchanged
+from quorate.consensus import (
+    Compare,
+    Get,
+    KeyValue,
+    Op,
+    Put,
+    Store,
+    StoreError,
+    TxnResult,
+    present,
+    unchanged,
+)
 from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
+from quorate.registry.records.batcher import Batcher
 from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .checked import Adapted, CheckedStore
+from .checked import Adapted, CheckedStore, save_all_of
 from .coordination import CoordinationStates
 from .key_index import KeyIndex, indexed_keys
-from .port import Changes, Erasure, Fence, StateStore
+from .port import Changes, Erasure, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .tenancy import Tenancy
 from .voters import VoterStates
@@ -45,15 +62,22 @@ FIRST_DELAY_S, MAX_DELAY_S = 0.1, 2.0
 REPORT_S = 10.0  # between two warnings of a node about its state store
 MARK_S = 10.0  # between two records of an owner's last write in the coordination store
 RECENT = 20  # writes whose keys an owner remembers, to say what was lost
+BATCH_OWNERS, OWNER_SAVES = 120, 30  # in one batch
+BATCH_BYTES = 256 * 1024  # also of one write in a batch; a larger save goes alone
+SAVE_BYTES, PART_BYTES = 1024, 128  # added to their sizes, which also limits their numbers
 FINAL = (ClaimLost, StaleFence, StateUnavailable, TooLarge)  # errors that another attempt would raise again
 
 
 @dataclass(slots=True)
 class Loaded:
-    """The token of a load, for `Owned.save`: the number of its claim. A state that was read without a claim has its `parts`."""
+    """The token of a load, for `Owned.save`: the number of its claim. A state that was read without a claim has its `parts`.
+
+    After a `refusal`, further saves do nothing, because they depend on the changes that were refused.
+    """
 
     claim: int
     parts: dict[bytes, bytes] | None = None
+    refusal: Exception | None = None
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -64,7 +88,7 @@ def reminders_of(name: bytes) -> bytes:
 class Stores:
     """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None.
 
-    There is a `tenancy` if the states are in a database outside the cluster.
+    There is a `tenancy` if the states are in a database outside the cluster. There are `batches` if their store can commit any.
     """
 
     def __init__(
@@ -74,11 +98,12 @@ class Stores:
         clock: Clock,
         task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
         states: StateStore | None,
+        readable: Callable[[], int],
     ) -> None:
         self.store = store
         self.clock = clock
         self.task = task
-        self.reminders = CoordinationStates(store, groups)
+        self.reminders = CoordinationStates(store, groups, readable)
         self.states: CoordinationStates | VoterStates | CheckedStore = self.reminders
         self.tenancy: Tenancy | None = None
         if isinstance(states, VoterStates):
@@ -86,7 +111,23 @@ class Stores:
         elif states is not None:
             self.states = database = states if isinstance(states, CheckedStore) else Adapted(states)
             self.tenancy = Tenancy(database, store, clock, task)
+        save_all = save_all_of(self.reminders if states is None else states)
+        self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))
         self._report_at = -inf
+
+    async def _commit(self, save_all: SaveAll, batch: "Batch") -> None:
+        owners, writes = batch
+        try:
+            async with timeout(self.clock, ATTEMPT_S):
+                results = list(zip(owners, await save_all(writes) if writes else (), strict=True))
+        except BaseException as error:
+            for owner, write in zip(owners, writes, strict=True):
+                owner.batch_failed(write, error)
+            if not isinstance(error, Exception):
+                raise
+        else:
+            for (owner, stored), write in zip(results, writes, strict=True):
+                owner.batch_ended(write, stored=stored)
 
     def needs_index(self, name: bytes) -> bool:
         """Whether this is a partition of entities, and its state store cannot list them."""
@@ -131,13 +172,48 @@ class Stores:
 class Pending(Generic[T]):
     """An operation that goes on whether or not anybody awaits its result."""
 
-    _task: "asyncio.Task[T | Exception]"
+    _future: "asyncio.Future[T | Exception]"
 
     async def result(self) -> T:
-        outcome = self._task.result() if self._task.done() else await asyncio.shield(self._task)
+        outcome = self._future.result() if self._future.done() else await asyncio.shield(self._future)
         if isinstance(outcome, Exception):
             raise outcome
         return outcome
+
+
+@dataclass(eq=False, slots=True)
+class Save:
+    """Changes of a state that was loaded. `ended` is called with the error or None. It must not raise."""
+
+    key: bytes
+    token: Loaded
+    changes: Changes
+    ended: Callable[["Save", Exception | None], object]
+    alone: bool = False  # its batch has failed
+    in_doubt: bool = False  # and may have had its effect
+
+
+@dataclass(eq=False, slots=True)
+class _Operation:
+    attempt: Callable[[], Awaitable[Any]]
+    until: float
+    result: asyncio.Future[Any]
+
+
+Batch = tuple[list["Owned"], list[StateWrite]]
+
+
+def _next_batch(waiting: "deque[Owned]") -> Batch:
+    owners, writes, room_bytes = list[Owned](), list[StateWrite](), BATCH_BYTES
+    for _ in range(min(len(waiting), BATCH_OWNERS)):
+        owner = waiting.popleft()
+        write, size_bytes = owner.next_write()
+        if write is not None:
+            owners.append(owner)
+            writes.append(write)
+            if (room_bytes := room_bytes - size_bytes) <= 0:
+                break
+    return owners, writes
 
 
 class Ownership(Protocol):
@@ -160,13 +236,16 @@ class Owned:
         self.lasts = lasts
         self._stores = stores
         self._lease = lease
-        self._turn = asyncio.Lock()
+        self._queue: list[Save | _Operation] = []  # the first is under way
+        self._in_batch = 0  # saves at the head of the queue
         self._writes = 0
         self._record = stores.store.peek(STORED + self.name).value
         self._in_use = stores.store.peek(IN_USE + self.name).value
         self._index: KeyIndex | None = None
         if stores.needs_index(self.name):
             self._index = KeyIndex(stores.store, stores.states, self.name, lease.txn)
+        self._batches = stores.batches if self._index is None else None
+        self._accepted: tuple[KeyValue | None, int] = (None, 0)  # see `_is_accepted_after`
         self._claims = 0
         self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
         self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
@@ -193,12 +272,71 @@ class Owned:
             token, parts = await self._load(key)
             if parts:
                 found()
-            await self.save(key, token, Erasure(dict.fromkeys(parts)))
+            await self._save(key, token, Erasure(dict.fromkeys(parts)))
 
         return self.run(attempt)
 
-    async def save(self, key: bytes, token: Loaded, changes: Changes) -> None:
-        """Change a state that was loaded. For use inside `run`. After a `StaleFence`, the state has to be loaded again."""
+    def save(self, save: Save) -> None:
+        """Change a state, after all earlier operations. After a `StaleFence`, the state has to be loaded again."""
+        self._queue.append(save)
+        if len(self._queue) == 1:
+            self._begin()
+
+    def next_write(self) -> tuple[StateWrite | None, int]:
+        """For a batch: the saves at the head of the queue as one write, and its size. None if the first has to go alone."""
+        since, states, size_bytes = self._confirmed, dict[bytes, Changes](), 0
+        if since is not None and self.lasts() and not self._is_accepted_after(since):
+            for save in self._queue:
+                if not isinstance(save, Save) or save.alone:
+                    break
+                token, changes = save.token, save.changes
+                if token.claim != self._claims or token.parts is not None or token.refusal is not None:
+                    break
+                size_bytes += SAVE_BYTES + PART_BYTES * len(changes)
+                size_bytes += sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
+                if size_bytes > BATCH_BYTES or self._in_batch >= OWNER_SAVES:
+                    break
+                states[save.key] = {**states[save.key], **changes} if save.key in states else changes
+                self._in_batch += 1
+        if since is None or not states:
+            self._begin_alone()
+            return None, 0
+        return StateWrite(self.name, self._fence(since.era), since, states), size_bytes
+
+    def batch_ended(self, write: StateWrite, *, stored: bool) -> None:
+        saves = self._leave_batch()
+        if not stored:
+            for save in saves:
+                save.alone = True
+            self._begin_alone()
+            return
+        self._confirm(write.fence, write.states)
+        self._end(len(saves))
+        for save in saves:
+            save.ended(save, None)
+
+    def batch_failed(self, write: StateWrite, error: BaseException) -> None:
+        for save in self._leave_batch():
+            # The store may have the later changes of this state too, so an attempt without them could leave a mixture.
+            save.changes, save.alone, save.in_doubt = write.states[save.key], True, True
+        if isinstance(error, Exception):
+            self._error = error
+            self._stores.report(self.name, error)
+        self._begin_alone()
+
+    def _leave_batch(self) -> list[Save]:
+        saves, self._in_batch = self._queue[: self._in_batch], 0
+        return cast("list[Save]", saves)
+
+    async def _attempt_alone(self, save: Save) -> None:
+        if save.token.refusal is None:
+            try:
+                await self._save(save.key, save.token, save.changes)
+            except FINAL as error:
+                save.token.refusal = error
+                raise
+
+    async def _save(self, key: bytes, token: Loaded, changes: Changes) -> None:
         if token.parts is not None:
             again, parts = await self._load(key)
             if parts != token.parts:
@@ -212,7 +350,7 @@ class Owned:
                 f"the state store ({stores.states.name}) has lost writes, or was taken over or accepted, after this state had "
                 "been loaded, so nothing was stored"
             )
-        if Stored.decode(stores.store.peek(STORED + self.name).value).era > since.era:
+        if self._is_accepted_after(since):
             raise StaleFence(
                 "a state store was accepted after this state had been loaded, so nothing was stored"
             )
@@ -223,7 +361,26 @@ class Owned:
             await stores.states.save(self.name, key, fence, changes)
         else:
             await self._write(stores.tenancy.database, key, fence, changes, since)
-        self._confirmed = fence
+        self._confirm(fence, (key,))
+
+    def _is_accepted_after(self, since: Fence) -> bool:
+        """Whether a state store was accepted after this write. See `Sweeper.accept_state_store`."""
+        record = self._stores.store.peek(STORED + self.name).value
+        if record is not self._accepted[0]:
+            self._accepted = record, Stored.decode(record).era
+        return self._accepted[1] > since.era
+
+    def _confirm(self, fence: Fence, keys: Iterable[bytes]) -> None:
+        self._confirmed, self._error = fence, None
+        if self._stores.tenancy is None:
+            return
+        if self._recent is None:
+            self._recent = deque(maxlen=RECENT)
+        for key in keys:
+            self._recent.append((fence, key))
+        if not self._marking:
+            self._marking = True
+            self._stores.task(self._keep_marking())
 
     async def _write(
         self, database: CheckedStore, key: bytes, fence: Fence, changes: Changes, since: Fence
@@ -239,12 +396,6 @@ class Owned:
                     "state will be loaded again"
                 ) from None
             raise
-        if self._recent is None:
-            self._recent = deque(maxlen=RECENT)
-        self._recent.append((fence, key))
-        if not self._marking:
-            self._marking = True
-            self._stores.task(self._keep_marking())
 
     async def _load(self, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
         stores, seen = self._stores, self._stores.store.peek(STORED + self.name).value
@@ -362,30 +513,77 @@ class Owned:
 
     def run(self, attempt: Callable[[], Awaitable[T]], *, patience_s: float = inf) -> Pending[T]:
         """Await `attempt()` after all earlier operations, and again until it succeeds, for at most `patience_s` seconds."""
-        return Pending(self._stores.task(self._run(attempt, self._stores.clock.monotonic() + patience_s)))
+        result: asyncio.Future[T | Exception] = asyncio.get_running_loop().create_future()
+        self._queue.append(_Operation(attempt, self._stores.clock.monotonic() + patience_s, result))
+        if len(self._queue) == 1:
+            self._begin()
+        return Pending(result)
 
-    async def _run(self, attempt: Callable[[], Awaitable[T]], until: float) -> T | Exception:
+    def _begin(self) -> None:
+        """Begin the operation at the head of the queue."""
+        if self._batches is not None and isinstance(first := self._queue[0], Save) and not first.alone:
+            self._batches.add(self)
+        else:
+            self._begin_alone()
+
+    def _end(self, operations: int) -> None:
+        del self._queue[:operations]
+        if self._queue:
+            self._begin()
+
+    def _begin_alone(self) -> None:
+        self._stores.task(self._run_alone(self._queue[0])).add_done_callback(
+            self._task_ended, context=Context()
+        )
+
+    async def _run_alone(self, one: Save | _Operation) -> None:
+        if isinstance(one, Save):
+            error = await self._run(partial(self._attempt_alone, one), inf, in_doubt=one.in_doubt)
+            self._end(1)
+            one.ended(one, error)
+        else:
+            one.result.set_result(await self._run(one.attempt, one.until, in_doubt=False))
+            self._end(1)
+
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+        if not task.cancelled():
+            return
+        one = self._queue[0]  # the node stops
+        self._end(1)
+        if isinstance(one, Save):
+            one.token.refusal = self._claim_lost("unknown")
+            one.ended(one, one.token.refusal)
+        else:
+            one.result.cancel()
+
+    async def _run(
+        self, attempt: Callable[[], Awaitable[T]], until: float, *, in_doubt: bool
+    ) -> T | Exception:
         clock, backoff = self._stores.clock, Backoff(FIRST_DELAY_S, MAX_DELAY_S)
-        outcome: Literal["no", "unknown"] = "no"
-        async with self._turn:
-            while self.lasts():
-                if self._error is not None and clock.monotonic() > until:
-                    error, self._error = self._error, None
-                    return StateUnavailable(
-                        f"cannot load its state from {self._stores.states.name}: {_text(error)}"
-                    )
-                try:
-                    async with timeout(clock, ATTEMPT_S):
-                        result = await attempt()
-                except FINAL as error:
-                    return error.with_outcome(outcome)
-                except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-                    self._error, outcome = error, "unknown"
-                    self._stores.report(self.name, error)
-                else:
-                    self._error = None
-                    return result
-                await sleep(clock, backoff.next_s())
+        outcome: Literal["no", "unknown"] = "unknown" if in_doubt else "no"
+        if in_doubt and self._error is not None:
+            await sleep(clock, backoff.next_s())
+        while self.lasts():
+            if self._error is not None and clock.monotonic() > until:
+                error, self._error = self._error, None
+                return StateUnavailable(
+                    f"cannot load its state from {self._stores.states.name}: {_text(error)}"
+                )
+            try:
+                async with timeout(clock, ATTEMPT_S):
+                    result = await attempt()
+            except FINAL as error:
+                return error.with_outcome(outcome)
+            except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+                self._error, outcome = error, "unknown"
+                self._stores.report(self.name, error)
+            else:
+                self._error = None
+                return result
+            await sleep(clock, backoff.next_s())
+        return self._claim_lost(outcome)
+
+    def _claim_lost(self, outcome: Literal["no", "unknown"]) -> ClaimLost:
         return ClaimLost(decode_name(self.name), self._lease.fence).with_outcome(outcome)
 
     def _fence(self, era: int) -> Fence:

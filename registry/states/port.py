@@ -1,6 +1,6 @@
 """The port of a state store: a database that keeps states in parts, and refuses the writes of earlier owners."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from quorate.registry.errors import StaleFence
@@ -29,11 +29,23 @@ class Fence(NamedTuple):
 
     def text(self) -> str:
         """Digits that sort as the fences do."""
-        return ".".join(f"{number:019d}" for number in self)
+        return "%019d.%019d.%019d" % self  # noqa: UP031 -- three times as fast, for each write
 
     @classmethod
     def parse(cls, text: str) -> "Fence":
         return cls(*map(int, text.split(".")))
+
+
+class StateWrite(NamedTuple):
+    """The changes of one owner in a batch, by the key of their state. `since` is the last fence that the store has confirmed to it."""
+
+    owner: bytes
+    fence: Fence
+    since: Fence
+    states: Mapping[bytes, Changes]
+
+
+SaveAll = Callable[[Sequence[StateWrite]], Awaitable[Sequence[bool]]]
 
 
 @runtime_checkable
@@ -51,6 +63,14 @@ class StateStore(Protocol):
     coordination store records the keys of entities for `Node.entities`, within limits: see `docs/entities.md`.
 
         async def entity_keys(self, owner: bytes) -> Iterable[bytes]: ...
+
+    With this method, the saves of a node share commits. Each write is of another owner, and counts as its one call:
+
+        async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]: ...
+
+    It stores each write atomically and durably, if its owner has a fence from `write.since` to `write.fence`. It returns which writes it
+    has stored. It may leave out any write, and should if that would wait for a lock. Those must have had no effect, and are made again
+    by `save`, as are all after an exception.
     """
 
     @property

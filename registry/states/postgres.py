@@ -14,7 +14,7 @@ from quorate.consensus.engines.sql.postgres_schema import DURABLY, entrance, fin
 from quorate.consensus.engines.sql.postgres_url import read_url
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import KEYS_AT_ONCE, Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 
 log = logging.getLogger("quorate.registry")
 
@@ -88,6 +88,33 @@ deleted AS (
 INSERT INTO quorate_parts SELECT $1, $2, part, value FROM changes WHERE value IS NOT NULL
 ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
 """
+# The owners are $1 to $3, and each change names its owner by its place there. A fence that another transaction has locked is left out,
+# so two batches cannot deadlock, and none waits. One that has changed since the snapshot has another ctid, and is left out too.
+# Each look-up is a subquery, which no plan can turn into a scan that hashes all rows.
+SAVE_ALL = f"""
+WITH raised AS (
+    UPDATE {{schema}}.quorate_fences AS stored SET fence = given.fence
+    FROM unnest($1::bytea[], $2::text[], $3::text[]) WITH ORDINALITY AS given (owner, fence, since, place), LATERAL (
+        SELECT ctid FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
+        AND fence BETWEEN given.since AND given.fence FOR UPDATE SKIP LOCKED
+    ) AS locked
+    WHERE stored.ctid = locked.ctid RETURNING place, given.owner
+), changes AS (
+    SELECT owner, key, part, value
+    FROM unnest($4::bigint[], $5::bytea[], $6::bytea[], $7::bytea[]) AS given (place, key, part, value) JOIN raised USING (place)
+), deleted AS (
+    DELETE FROM {{schema}}.quorate_parts WHERE ctid = ANY (ARRAY(
+        SELECT (
+            SELECT ctid FROM {{schema}}.quorate_parts WHERE key = changes.key AND part = changes.part
+            AND sha256(owner) = sha256(changes.owner) AND sha256(key) = sha256(changes.key) AND sha256(part) = sha256(changes.part)
+        ) FROM changes WHERE value IS NULL
+    ))
+), written AS (
+    INSERT INTO {{schema}}.quorate_parts SELECT * FROM changes WHERE value IS NOT NULL
+    ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
+)
+SELECT ARRAY(SELECT place FROM raised), {DURABLY}
+"""
 # A node may be paused in a transaction, where it holds the lock on the fence that the next owner needs.
 BEGIN = f"""
 BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '3s'; SELECT {DURABLY}
@@ -138,6 +165,22 @@ class PostgresStates(CheckedStore):
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         async with self._fenced(owner, fence, since, known=must_exist(changes, since)) as connection:
             await connection.execute(CHANGE, owner, key, list(changes), list(changes.values()))
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
+        fences = [(write.owner, write.fence.text(), write.since.text()) for write in writes]
+        changes = [
+            (place, key, part, value)
+            for place, write in enumerate(writes, 1)
+            for key, own in write.states.items()
+            for part, value in own.items()
+        ]
+        columns = *zip(*fences, strict=True), *zip(*changes, strict=True)
+        async with self._connection() as connection:
+            try:
+                raised = set(await connection.fetchval(SAVE_ALL.format(schema=self._schema), *columns))
+            except (asyncpg.SerializationError, asyncpg.DeadlockDetectedError):
+                raised = set()  # the server's default isolation level is higher than that of `write`
+        return [place in raised for place in range(1, len(writes) + 1)]
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         async with self._fenced(owner, fence, LOWEST, known=False) as connection:

@@ -11,7 +11,7 @@ it, and the set is whole. Earlier versions ignore the space, and write fences wi
 """
 
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -21,7 +21,7 @@ from redis.exceptions import ResponseError
 from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import KEYS_AT_ONCE, Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 
 log = logging.getLogger("quorate.registry")
 
@@ -29,18 +29,18 @@ CONNECTIONS = 10  # of one node, at most
 PAGE = 1000  # parts or keys in one request
 DONE, STALE, LOST = 1, 0, -1
 
-# KEYS of all scripts: the fence, the set, and a hash.
+# KEYS of all scripts: the fence, the set, and a hash. `WRITE` may have more hashes.
 PRELUDE = f"""
 local stored = redis.call('GET', KEYS[1])
 local last = stored and string.sub(stored, 1, {len(LOWEST.text())})
 local vouched = stored ~= last
 local function lists(name) return redis.call('SISMEMBER', KEYS[2], name) == 1 end
 local function exists(name) return redis.call('EXISTS', name) == 1 end
-local function lost() return not exists(KEYS[3]) and (lists(KEYS[3]) or vouched and not lists(KEYS[2])) end
+local function lost(hash) return not exists(hash) and (lists(hash) or vouched and not lists(KEYS[2])) end
 """
 # ARGV: the cursor.
 READ = f"""{PRELUDE}
-if lost() then return {LOST} end
+if lost(KEYS[3]) then return {LOST} end
 return {{last or '', redis.call('HLEN', KEYS[3]), redis.call('HSCAN', KEYS[3], ARGV[1], 'COUNT', {PAGE})}}
 """
 # ARGV: the cursor. The names are returned as one string, which the client parses much faster.
@@ -49,17 +49,23 @@ if vouched and not lists(KEYS[2]) then return {LOST} end
 local page = redis.call('SSCAN', KEYS[2], ARGV[1], 'COUNT', {KEYS_AT_ONCE})
 return {{page[1], table.concat(page[2], ' ')}}
 """
-# ARGV: the fence, the lowest one that may be stored (empty: the owner may be new), the number of parts to delete, these parts,
-# and then parts with their values.
+# ARGV: the fence, and the lowest one that may be stored (empty: the owner may be new). Then for each hash that changes: the numbers
+# of parts to delete and to set, the former, and the latter with their values.
 WRITE = f"""{PRELUDE}
 if last and last > ARGV[1] or ARGV[2] ~= '' and (not last or last < ARGV[2]) then return {STALE} end
-if #ARGV > 3 and lost() then return {LOST} end
+local hashes = #ARGV > 2 and #KEYS or 0
+for k = 3, hashes do if lost(KEYS[k]) then return {LOST} end end
 if not vouched then redis.call('SADD', KEYS[2], KEYS[2]) end
 redis.call('SET', KEYS[1], ARGV[1] .. ' ')
-local deleted = 3 + tonumber(ARGV[3])
-for i = 4, deleted do redis.call('HDEL', KEYS[3], ARGV[i]) end
-for i = deleted + 1, #ARGV, 2 do redis.call('HSET', KEYS[3], ARGV[i], ARGV[i + 1]) end
-if #ARGV > 3 then redis.call(exists(KEYS[3]) and 'SADD' or 'SREM', KEYS[2], KEYS[3]) end
+local at = 3
+for k = 3, hashes do
+    local set = at + 2 + tonumber(ARGV[at])
+    local after = set + 2 * tonumber(ARGV[at + 1])
+    for i = at + 2, set - 1 do redis.call('HDEL', KEYS[k], ARGV[i]) end
+    for i = set, after - 1, 2 do redis.call('HSET', KEYS[k], ARGV[i], ARGV[i + 1]) end
+    redis.call(exists(KEYS[k]) and 'SADD' or 'SREM', KEYS[2], KEYS[k])
+    at = after
+end
 return {DONE}
 """
 DELETE = f"""{PRELUDE}
@@ -137,15 +143,24 @@ class RedisStates(CheckedStore):
                 return
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
-        deleted = [part for part, value in changes.items() if value is None]
-        written = [one for part, value in changes.items() if value is not None for one in (part, value)]
         lowest = since.text() if must_exist(changes, since) else ""
         async with self._server():
             outcome = await self._write(
-                _keys(owner, key), [fence.text(), lowest, len(deleted), *deleted, *written]
+                _keys(owner, key), [fence.text(), lowest, *_arguments({key: changes} if changes else {})]
             )
         if outcome != DONE:
             raise _lost() if outcome == LOST else stale(self, fence)
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
+        """After an error of a script, also that the server lacks it, `write` deals with the cause."""
+        pipeline = self._redis.pipeline(transaction=False)
+        for owner, fence, since, states in writes:
+            keys = _keys(owner, *states)
+            pipeline.evalsha(
+                self._write.sha, len(keys), *keys, fence.text(), since.text(), *_arguments(states)
+            )
+        async with self._server():
+            return [outcome == DONE for outcome in await pipeline.execute(raise_on_error=False)]
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         async with self._server():
@@ -191,9 +206,19 @@ class RedisStates(CheckedStore):
         self._knows_policy = True
 
 
-def _keys(owner: bytes, key: bytes = b"") -> list[str]:
+def _keys(owner: bytes, *keys: bytes) -> list[str]:
     head = f"quorate:{{{owner.hex()}}}"
-    return [f"{head}:fence", f"{head}:keys", f"{head}:parts:{key.hex()}"]
+    return [f"{head}:fence", f"{head}:keys", *[f"{head}:parts:{key.hex()}" for key in keys or [b""]]]
+
+
+def _arguments(states: Mapping[bytes, Changes]) -> list[bytes | int]:
+    """Those of `WRITE` for its hashes."""
+    found: list[bytes | int] = []
+    for changes in states.values():
+        deleted = [part for part, value in changes.items() if value is None]
+        written = [one for part, value in changes.items() if value is not None for one in (part, value)]
+        found += [len(deleted), len(written) // 2, *deleted, *written]
+    return found
 
 
 def _fence_in(text: bytes | None) -> Fence | None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from .checked import LOWEST, CheckedStore, must_exist
-from .port import KEYS_AT_ONCE, Changes, Fence, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 
 T = TypeVar("T")
 
@@ -153,16 +153,21 @@ class SqliteStates(CheckedStore):
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:
             self._raise_fence(database, owner, fence, since, known=must_exist(changes, since))
-            database.executemany(
-                "DELETE FROM quorate_parts WHERE owner = ? AND key = ? AND part = ?",
-                [(owner, key, part) for part, value in changes.items() if value is None],
-            )
-            database.executemany(
-                "INSERT OR REPLACE INTO quorate_parts VALUES (?, ?, ?, ?)",
-                [(owner, key, part, value) for part, value in changes.items() if value is not None],
-            )
+            _change(database, owner, key, changes)
 
         await self._file.run(write)
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
+        def write(database: sqlite3.Connection) -> list[bool]:
+            stored = []
+            for owner, fence, since, states in writes:
+                row = {"owner": owner, "fence": fence.text(), "since": since.text()}
+                stored.append(raised := bool(database.execute(RAISE_FENCE, row).rowcount))
+                for key, changes in states.items() if raised else ():
+                    _change(database, owner, key, changes)
+            return stored
+
+        return await self._file.run(write)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         def write(database: sqlite3.Connection) -> None:
@@ -182,6 +187,15 @@ class SqliteStates(CheckedStore):
             database.execute(ADD_FENCE, row)
         if not database.execute(RAISE_FENCE, row).rowcount:
             raise stale(self, fence)
+
+
+def _change(database: sqlite3.Connection, owner: bytes, key: bytes, changes: Changes) -> None:
+    if deleted := [(owner, key, part) for part, value in changes.items() if value is None]:
+        database.executemany("DELETE FROM quorate_parts WHERE owner = ? AND key = ? AND part = ?", deleted)
+    database.executemany(
+        "INSERT OR REPLACE INTO quorate_parts VALUES (?, ?, ?, ?)",
+        [(owner, key, part, value) for part, value in changes.items() if value is not None],
+    )
 
 
 def _fence_of(database: sqlite3.Connection, owner: bytes) -> Fence | None:

@@ -3,6 +3,8 @@
 A singleton that has stored something has two records: `STORED` and `IN_USE`. Its removal deletes only the second. Any node with
 the right state store then deletes the data, and at last the first record. If a new singleton of that name starts earlier, it does
 that itself (`owned.py`).
+
+While a member knows only an earlier format of the states in the coordination store, all other nodes take them back to that.
 """
 
 import logging
@@ -10,11 +12,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
 
-from quorate.consensus import Delete, Event, KeyValue, Put, Watch, absent, present, unchanged
+from quorate.consensus import Delete, Event, KeyValue, Put, StoreError, Watch, absent, present, unchanged
 from quorate.core import Backlog, Subject, sleep, timeout
 from quorate.registry.errors import StaleFence
-from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name
+from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name
 
+from . import buckets
 from .owned import ATTEMPT_S, Stores
 from .port import Fence
 from .records import Stored
@@ -22,6 +25,7 @@ from .records import Stored
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 5.0
+FOLD_S, MAX_FOLD_S = 0.5, 120.0  # between two rounds
 AT_ONCE = 100  # names in one round
 
 
@@ -34,18 +38,23 @@ class Sweeper:
         self._names: dict[bytes, None] = {}  # to look at
         self._running = False
         self._watch: Watch | None = None
+        self._members: Watch | None = None
+        self._folds = False
 
     def open(self) -> None:
         if self._stores.tenancy is not None:
             self._stores.tenancy.open()
         self._watch = self._store.watch(IN_USE, self._changed)
+        self._members = self._store.watch(MEMBERS, self._members_changed)
+        self._members_changed(())
         found = self._store.peek_range(STORED).value
         Backlog(self._stores.clock).add(lambda item: self._consider(item.key.removeprefix(STORED)), found)
 
     def close(self) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
-            self._watch = None
+        for watch in (self._watch, self._members):
+            if watch is not None:
+                watch.cancel()
+        self._watch = self._members = None
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
@@ -64,6 +73,21 @@ class Sweeper:
                 await states.save(name, b"", Fence(era, 0, 0), {})
         if tenancy is not None:  # only now, because no running owner can add to a lost state any more
             await tenancy.database.accept_losses()
+
+    def _members_changed(self, _: Sequence[Event]) -> None:
+        if not self._folds:
+            self._folds = True
+            self._stores.task(self._fold_for_old_members())
+
+    async def _fold_for_old_members(self) -> None:
+        """Owners add no rows once they know of such a member. The later rounds find those that were under way then."""
+        states, pause_s = self._stores.reminders, FOLD_S
+        await sleep(self._stores.clock, pause_s)  # the directory follows the store in slices
+        while self._members is not None and states.readable() < buckets.VERSION:
+            with suppress(StoreError):
+                await states.fold_rows()
+            await sleep(self._stores.clock, pause_s := min(4 * pause_s, MAX_FOLD_S))
+        self._folds = False
 
     def _changed(self, events: Sequence[Event]) -> None:
         for event in events:

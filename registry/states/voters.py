@@ -20,14 +20,15 @@ from math import inf
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store, StoreError, unchanged
-from quorate.core import BackgroundTasks, ProcessNode, QuorateError, node_itself, sleep, timeout
+from quorate.core import BackgroundTasks, ProcessNode, QuorateError, TooLarge, node_itself, sleep, timeout
 from quorate.core.processes.calls import Request
 from quorate.registry.records.keys import sized
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import journal, replica
+from .guarded import Guarded, commit_all
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
-from .port import Changes, Erasure, Fence, stale
+from .port import Changes, Erasure, Fence, StateWrite, stale
 from .records import fence_in
 from .replica import Mark, Page
 from .sqlite import Database
@@ -157,6 +158,28 @@ class VoterStates:
         listed = None if isinstance(changes, Erasure) else changes  # all its parts may fit into no record
         record = journal.encode_record(sized(owner) + sized(key), listed) if changes else None
         await self._write(owner, fence, record)
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
+        if self._size_bytes() >= journal.LIMIT_BYTES:
+            return [False] * len(writes)
+        return await commit_all(self._store, list(map(self._guarded, writes)))
+
+    def _guarded(self, write: StateWrite) -> Guarded | None:
+        """The change for a batch. None if it may have to be refused."""
+        key, text, owner = FENCES + write.owner, write.fence.text().encode(), sized(write.owner)
+        head = self._store.peek(key).value
+        if head is None or head.value > text:
+            return None
+        ops: list[Op] = [Put(key, text)]
+        path = RECORDS + owner + head.mod_revision.to_bytes(8, "big")
+        for number, (state, changes) in enumerate(write.states.items()):
+            try:
+                record = journal.encode_record(owner + sized(state), changes)
+            except TooLarge:
+                return None
+            self._journal_bytes += len(record) + journal.RECORD_BYTES
+            ops.append(Put(path + number.to_bytes(2, "big"), record))
+        return Guarded(unchanged(key, head.mod_revision), ops)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         await self._write(owner, fence, journal.encode_record(sized(owner), None))

@@ -5,18 +5,21 @@ import itertools
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from uuid import uuid4
 
+import asyncpg
 import pytest
 
-from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore
+from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore, StateWrite
+from quorate.consensus import OutcomeUnknown
 from quorate.registry import state_store
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.coordination import CoordinationStates
 from quorate.registry.states.journal import RECORDS
+from quorate.registry.states.port import Changes
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -39,12 +42,15 @@ def new_store(kind: str) -> Iterator[str | None]:
         elif kind == "redis":
             with servers.redis(folder, free_port()) as url:
                 yield url
+        elif kind == "pgbouncer":
+            with servers.postgres(folder) as server, servers.pgbouncer(server) as url:
+                yield url
         else:
             with servers.postgres(folder) as url:
                 yield url
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module", params=[*KINDS, "pgbouncer"])
 def address(request: pytest.FixtureRequest) -> Iterator[str | None]:
     with new_store(request.param) as found:
         yield found
@@ -56,7 +62,7 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
         async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
             await node.ready()
             yield CoordinationStates(
-                node.store, TxnGroups(node.store, node.runtime.clock, asyncio.ensure_future)
+                node.store, TxnGroups(node.store, node.runtime.clock, asyncio.ensure_future), lambda: 2
             )
         return
     if address == "voters":
@@ -195,3 +201,80 @@ def test_an_invalid_address_is_refused_without_showing_its_password(states: str)
     with pytest.raises(ConfigError) as caught:
         Node("a@127.0.0.1", cookie="a cookie for tests", states=states)
     assert "secret" not in str(caught.value)
+
+
+def test_each_write_of_a_batch_has_its_own_fence_and_its_own_result(address: str | None) -> None:
+    async def main() -> None:
+        async with opened(address) as store:
+            owners, claim, fence = [uuid4().bytes for _ in range(4)], Fence(0, 5, 1), Fence(0, 5, 2)
+            for owner, last in zip(
+                owners, (claim, Fence(0, 6, 1), claim), strict=False
+            ):  # the last is unknown
+                await store.save(owner, b"", last, {})
+                await store.save(owner, b"x", last, {b"a": b"0", b"b": b"0"})
+            states: dict[bytes, Changes] = {b"x": {b"a": None, b"b": b"1", b"c": b""}, b"y": {b"a": b"2"}}
+            writes = [StateWrite(owner, fence, claim, states) for owner in owners]
+            assert list(await cast("Any", store).save_all(writes)) == [True, False, True, False]
+            new, old = [{b"b": b"1", b"c": b""}, {b"a": b"2"}], [{b"a": b"0", b"b": b"0"}, {}]
+            found = [[await store.load(owner, key) for key in states] for owner in owners]
+            assert found == [new, old, new, [{}, {}]]
+            assert [await store.fence(owner) for owner in owners] == [fence, Fence(0, 6, 1), fence, None]
+
+    run(main())
+
+
+def test_a_database_leaves_out_a_write_whose_predecessor_it_has_lost(address: str | None) -> None:
+    async def main() -> None:
+        async with opened(address) as store:
+            await store.save(owner := uuid4().bytes, b"", Fence(0, 5, 1), {})
+            write = StateWrite(owner, Fence(0, 5, 3), Fence(0, 5, 2), {b"": {b"a": b"1"}})
+            outside = address not in (None, "voters")
+            assert list(await cast("Any", store).save_all([write])) == [not outside]
+
+    run(main())
+
+
+def test_a_late_batch_has_no_effect_once_its_write_was_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with opened(None) as found:
+            store, late, txn = cast("Any", found), list[Any](), cast("Any", found)._store.txn
+
+            async def delayed(*branches: Any, **_: Any) -> None:
+                late.extend(branches)
+                raise OutcomeUnknown("no reply")
+
+            def write(number: int) -> list[StateWrite]:
+                return [StateWrite(b"o", Fence(0, 1, number), Fence(0, 1, 0), {b"": {b"a": b"%d" % number}})]
+
+            await store.save(b"o", b"", Fence(0, 1, 0), {})
+            await store.save_all(write(1))
+            with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
+                patch.setattr(store._store, "txn", delayed)
+                await store.save_all(write(2))
+            assert await store.save_all(write(3)) == [False]
+            await store.save(b"o", b"", Fence(0, 1, 4), {b"a": b"2"})
+            assert await store.save_all(write(5)) == [True]
+            await txn(*late)
+            assert await store.load(b"o", b"") == {b"a": b"5"}
+
+    run(main())
+
+
+def test_a_batch_in_postgres_waits_for_no_lock() -> None:
+    """So the batches of two nodes cannot deadlock."""
+
+    async def main(address: str) -> None:
+        async with opened(address) as store, AsyncExitStack() as stack:
+            for owner in (b"a", b"b"):
+                await store.save(owner, b"", Fence(0, 1, 0), {})
+            other = await asyncpg.connect(address)
+            stack.push_async_callback(other.close)
+            await other.execute("BEGIN; SELECT FROM quorate_fences WHERE owner = 'a' FOR UPDATE")
+            writes = [
+                StateWrite(one, Fence(0, 1, 1), Fence(0, 1, 0), {b"": {b"p": b"1"}}) for one in (b"a", b"b")
+            ]
+            assert await cast("Any", store).save_all(writes) == [False, True]
+            assert [await store.load(owner, b"") for owner in (b"a", b"b")] == [{}, {b"p": b"1"}]
+
+    with new_store("postgres") as address:
+        run(main(str(address)))

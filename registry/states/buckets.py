@@ -1,0 +1,108 @@
+"""The records of a state in the coordination store. Pure.
+
+A transaction has few operations, and a change may have many parts. So the parts are hashed into `BUCKETS` records, and any change can be
+made by rewriting those that it touches. A small change of a large bucket is a *row* instead: a record of one part, which overrides the
+bucket. When a bucket has `ROWS_LIMIT` rows, the next change *folds* them into it.
+
+    <state><bucket>          parts and their values
+    <state><bucket>/<part>   a row: `SET` and the value, or `DELETED`
+
+Rows are version 2 of this format. They are invalid msgpack, so a node that knows only version 1 refuses their state, and never
+misreads it.
+
+Invariants:
+
+* Only a bucket of at least `LARGE_BYTES` has rows, and it is rewritten only by a fold.
+* A bucket and its rows have at least one part.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from quorate.consensus import KEY_LIMIT_BYTES, VALUE_LIMIT_BYTES, Delete, KeyValue, Op, Put
+from quorate.core import DecodeError, TooLarge, pack, unpack
+from quorate.hashing import hash64
+
+from .port import Changes
+
+VERSION = 2
+BUCKETS = 64  # another number would lose parts
+LARGE_BYTES = 1024  # a smaller bucket costs no more than a row
+ROWS_LIMIT = 32
+ROW = b"\xc1"
+SET, DELETED = ROW + b"\2=", ROW + b"\2-"
+
+Touched = dict[bytes, dict[bytes, bytes | None]]
+"""Changes by the key of their bucket."""
+
+
+def by_bucket(state: bytes, changes: Changes) -> Touched:
+    """`state` is what the keys of its records begin with."""
+    touched: Touched = {}
+    for part, value in changes.items():
+        touched.setdefault(b"%s%c" % (state, hash64(part) % BUCKETS), {})[part] = value
+    return touched
+
+
+def parts_in(records: Iterable[KeyValue]) -> dict[bytes, bytes]:
+    """The parts in buckets and their rows, which are in the order of their keys. Raises `DecodeError`."""
+    parts: dict[bytes, bytes] = {}
+    start = 0  # of the part in the key of a row
+    for record in records:
+        data = record.value
+        if not data.startswith(ROW):
+            flat, start = unpack(data), len(record.key) + 1
+            parts.update(zip(flat[::2], flat[1::2], strict=True))
+        elif data.startswith(SET):
+            parts[record.key[start:]] = data[len(SET) :]
+        elif data == DELETED:
+            parts.pop(record.key[start:], None)
+        else:
+            raise DecodeError("the state was stored by a later version of Quorate; upgrade this node")
+    return parts
+
+
+def rewritten(path: bytes, records: Sequence[KeyValue], changes: Changes) -> list[Op]:
+    """The operations that change a bucket, and fold its rows. `records` are the bucket and its rows. Raises `TooLarge`."""
+    parts = parts_in(records)
+    for part, value in changes.items():
+        if value is None:
+            parts.pop(part, None)
+        else:
+            parts[part] = value
+    flat = [b""] * (2 * len(parts))
+    flat[::2], flat[1::2] = parts, parts.values()
+    data = pack(flat)
+    if len(data) > VALUE_LIMIT_BYTES:
+        raise too_large("one of its records would have", len(data), VALUE_LIMIT_BYTES)
+    ops: list[Op] = [Put(path, data) if parts else Delete(path)]
+    if len(records) > 1:
+        ops += [Delete(row.key) for row in records[1:]]
+    return ops
+
+
+def as_rows(path: bytes, records: Sequence[KeyValue], changes: Changes) -> list[Op] | None:
+    """The operations that change a large bucket by rows. None if it has to be `rewritten`."""
+    bucket = records[0].value
+    rows = {
+        b"%s/%s" % (path, part): DELETED if value is None else SET + value for part, value in changes.items()
+    }
+    all_rows = {row.key: row.value for row in records[1:]} | rows
+    if len(all_rows) > ROWS_LIMIT or max(map(len, rows)) > KEY_LIMIT_BYTES:
+        return None
+    # Rows must not take much more memory than their bucket, and have to fit into it.
+    if sum(map(len, (*all_rows, *all_rows.values()))) > min(8 * len(bucket), VALUE_LIMIT_BYTES - len(bucket)):
+        return None
+    if sum(map(len, rows.values())) > len(bucket) // 2:
+        return None
+    if None in changes.values() and parts_in(records).keys() <= changes.keys():
+        return None
+    return list(map(Put, rows, rows.values()))
+
+
+def too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:
+    return TooLarge(
+        f"the state is too large for the coordination store: {what} {size_bytes} bytes, over the limit of {limit_bytes}; "
+        "nothing was stored. Use a database: Node(states=...)",
+        size_bytes=size_bytes,
+        limit_bytes=limit_bytes,
+    )

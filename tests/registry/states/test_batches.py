@@ -1,0 +1,164 @@
+"""The saves of a node share commits, and each has its own result."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, reentrant
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
+
+from .support import Database, cluster, kill_owner
+
+
+class Counter(Durable):
+    def put(self, **values: Any) -> None:
+        for name, value in values.items():
+            self.state[name] = value
+
+    def put_much(self) -> None:
+        for number in range(5):
+            self.state[f"large {number}"] = bytes(900_000)
+
+    @reentrant
+    async def put_beside(self, **values: Any) -> None:
+        self.put(**values)
+
+    def read(self) -> dict[str, Any]:
+        return dict(self.state)
+
+
+class Batching(Database):
+    """With `loses_reply`, the next batch is stored, but raises."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.batches: list[Sequence[StateWrite]] = []
+        self.loses_reply = False
+
+    async def entity_keys(self, owner: bytes) -> list[bytes]:
+        return [key for (its, key), parts in self.parts.items() if its == owner and parts]
+
+    async def save_all(self, writes: Sequence[StateWrite]) -> list[bool]:
+        self.batches.append(writes)
+        await self._reach()
+        stored = [write.since <= self.fences[write.owner] <= write.fence for write in writes]
+        for write in (write for write, allowed in zip(writes, stored, strict=True) if allowed):
+            for key, changes in write.states.items():
+                self._write(write.owner, key, write.fence, changes)
+        if self.loses_reply:
+            self.loses_reply = False
+            raise ConnectionResetError
+        return stored
+
+
+def neighbours() -> list[int]:
+    """Two keys of one partition."""
+    seen: dict[object, int] = {}
+    for key in range(PARTITIONS + 1):
+        if (other := seen.setdefault(partition_of("", encode_name(key)), key)) != key:
+            return [other, key]
+    raise AssertionError
+
+
+async def started(sim: Simulation, keys: Sequence[int]) -> list[Any]:
+    """References on the node that runs the entities."""
+    refs = [sim.node("n2").entity(Counter, key).within(30) for key in keys]
+    await asyncio.gather(*(ref.call(Counter.put, n=0) for ref in refs))
+    return refs
+
+
+def test_the_saves_of_one_turn_are_one_entry_with_one_put_each() -> None:
+    async def main() -> None:
+        async with cluster(Counter, nodes=2) as sim:
+            refs, events = await started(sim, [*range(-64, 0), *neighbours()]), list[Any]()
+            sim.node("n2").store.watch(PARTS, events.extend)
+            await asyncio.gather(*(ref.call(Counter.put, n=1) for ref in refs))
+            assert len(events) == len(refs) and len({event.revision for event in events}) == 1
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("large", ["one value", "together"])
+def test_a_save_that_is_too_large_fails_alone(large: str) -> None:
+    async def main() -> None:
+        async with cluster(Counter, nodes=2) as sim:
+            bad, *others = await started(sim, [*neighbours(), -1])
+            call = (
+                bad.call(Counter.put, n=bytes(1 << 20))
+                if large == "one value"
+                else bad.call(Counter.put_much)
+            )
+            calls = [call, *(ref.call(Counter.put, n=1) for ref in others)]
+            error, *results = await asyncio.gather(*calls, return_exceptions=True)
+            assert isinstance(error, RemoteError | CalleeExited) and results == [None, None]
+            assert [await ref.call(Counter.read) for ref in (bad, *others)] == [{"n": 0}, {"n": 1}, {"n": 1}]
+
+    simulate(main)
+
+
+def test_a_save_whose_fence_is_refused_fails_alone() -> None:
+    async def main() -> None:
+        async with cluster(Counter, states=(database := Batching()), nodes=2) as sim:
+            refs = await started(sim, range(5))
+            owner = next(owner for owner, key in database.parts if key == encode_name(3))
+            database.fences[owner] = database.fences[owner]._replace(era=7)
+            database.batches.clear()
+            calls = [ref.call(Counter.put, n=1) for ref in refs]
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            assert [result is None for result in results] == [True, True, True, False, True]
+            assert "refused the fence" in str(results[3]) and list(map(len, database.batches)) == [5]
+
+    simulate(main)
+
+
+def test_no_batch_changes_a_state_that_was_loaded_before_a_loss() -> None:
+    async def main() -> None:
+        async with cluster(Counter, states=(database := Batching()), nodes=2) as sim:
+            one, sibling = await started(sim, neighbours())
+            go_back = database.snapshot()
+            await one.call(Counter.put, lost=1)
+            go_back()
+            with pytest.raises(RemoteError, match="lost writes"):
+                await sibling.call(Counter.put, n=1)
+            await sibling.call(Counter.put, n=1)
+            with pytest.raises(RemoteError, match="lost writes"):
+                await one.call(Counter.put, n=1)
+            assert await one.call(Counter.read) == {"n": 0}
+
+    simulate(main)
+
+
+def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state() -> None:
+    """An earlier change alone would undo half of a later one."""
+
+    async def main() -> None:
+        async with cluster(Counter, states=(database := Batching()), nodes=2) as sim:
+            [ref] = await started(sim, [1])
+            database.loses_reply, before = True, len(database.written)
+            await asyncio.gather(ref.call(Counter.put_beside, a=1), ref.call(Counter.put_beside, a=2, b=2))
+            first, *repeated = database.written[before:]
+            assert first.keys() == {b"a", b"b"} and repeated and all(one == first for one in repeated)
+
+    simulate(main)
+
+
+def test_a_reply_waits_for_its_batch_and_so_does_the_next_message() -> None:
+    async def main() -> None:
+        async with cluster(Counter, states=(database := Batching())) as sim:
+            ref = (await sim.node("n1").singleton(Name(Counter, "x"))).within(30)
+            await ref.call(Counter.put, n=1)
+            database.down = True
+            calls = [
+                asyncio.ensure_future(call) for call in (ref.call(Counter.put, n=2), ref.call(Counter.read))
+            ]
+            await sim.run_for(2)
+            assert not any(call.done() for call in calls)
+            database.down = False
+            assert await asyncio.gather(*calls) == [None, {"n": 2}]
+            await kill_owner(sim)
+            assert await ref.call(Counter.read) == {"n": 2}
+
+    simulate(main)
