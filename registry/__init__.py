@@ -52,7 +52,7 @@ from .shards.site import HostConfig
 from .singletons.jobs import Jobs
 from .singletons.service import Singletons
 from .states.address import state_store
-from .states.port import Fence, StateStore
+from .states.port import Fence, StateStore, StateWrite
 
 __all__ = [
     "MEMBERS",
@@ -105,6 +105,7 @@ __all__ = [
     "StaleFence",
     "StateStore",
     "StateUnavailable",
+    "StateWrite",
     "StoredState",
     "Subscriber",
     "Table",

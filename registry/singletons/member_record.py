@@ -6,6 +6,7 @@ from quorate.consensus import Put, SessionLost, StoreError
 from quorate.core import sleep
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
+from quorate.registry.states import buckets
 
 from .host import Host
 
@@ -58,6 +59,7 @@ class MemberRecord:
             since=0 if self._host.keeper.parking.any_aside else self.first_session,
             cordoned=self.cordoned,
             stopping=self.drained,
+            states_version=buckets.VERSION,
         )
 
     def write(self) -> None:
