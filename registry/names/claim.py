@@ -22,7 +22,8 @@ from .registration import RegistrationRequest, Scope
 class Claim:
     """`name` belongs to `pid`. Pass `fence` to every external store that can refuse a lower one.
 
-    The fence is the store's revision at which the name was registered. It grows from owner to owner.
+    The fence is the store's revision at which the name was registered. It grows from owner to owner. Different names may
+    have the same fence.
 
     A claim to an available name has no session, and its fence is 0. It is invalid from a lost conflict on, and becomes valid
     again only if the winner is gone before the merge.

@@ -2,7 +2,7 @@
 
 The store is the authority over names. A node writes only for its own processes, in its session. It removes a name as soon
 as its process is dead, and replaces another owner only if that is known to be dead.
-While a claim is valid, no other process can own the name.
+While a claim is valid, no other process can own the name. Concurrent registrations share a transaction, and so a fence.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from quorate.consensus import (
@@ -49,6 +50,7 @@ from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
+from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim, ClaimRegained, Held, report_lost
 from .registration import (
@@ -91,6 +93,7 @@ class StrongNames:
         self._tasks = tasks
         self._clock = node.runtime.clock
         self._turns = Turns(self._clock)  # of the operations on each name
+        self._groups = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=GROUP)
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()
         self._attempts = itertools.count(1)
@@ -146,8 +149,11 @@ class StrongNames:
     # Registering
 
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
-        pid, asked = asked.pid, self._kept(asked)
-        call = next(self._attempts)
+        asked = self._kept(asked)
+        if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
+            with line:
+                return await self._register(key, asked, line, timeout_s, again=False)
+        pid, call = asked.pid, next(self._attempts)
         await self._session_id(timeout_s)
         with await self._turns.take(key, timeout_s) as line:
             local_cell(self._kernel, pid)  # it may have died while this call waited
@@ -171,15 +177,15 @@ class StrongNames:
         size_bytes = 0
         try:
             for index, (key, asked) in enumerate(wanted):
-                if self._turns.is_taken(key) or self._store.peek(key).value is not None:
+                if self._store.peek(key).value is not None or not (line := self._turns.take_free(key)):
                     continue
+                lines.append(line)
                 with _UNENCODABLE:
                     attempt = next(self._attempts)
                     value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
                     if (size_bytes := size_bytes + len(key) + len(value)) <= GROUP_BYTES:
                         doubt = Doubt(attempt, session, self._kept(asked))
                         group.append((index, Put(key, value, session), doubt))
-                        lines.append(self._turns.take_free(key))
             if group and (fence := await self._put_all(group, timeout_s)):
                 for index, put, doubt in group:
                     try:
@@ -217,10 +223,14 @@ class StrongNames:
         while True:
             attempt = next(self._attempts)
             value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
-            session = await self._session_id(timeout_s)
+            session = self._store.session.id or await self._session_id(timeout_s)
             put = Put(key, value, session)
+            seems_free = (
+                self._store.peek(key).value is None
+            )  # a name that is taken would fail its whole group
+            txn = partial(self._groups.txn, session) if seems_free else self._store.txn
             try:
-                result = await self._store.txn(
+                result = await txn(
                     [absent(key), absent(want)], [put], [Get(want), Get(key)], timeout_s=timeout_s
                 )
             except SessionLost:
@@ -439,8 +449,8 @@ class StrongNames:
         self._regaining = False
 
     async def _regain(self, key: bytes, held: Held) -> None:
-        if not self._turns.is_taken(key):  # otherwise the program itself registers the name, or gives it up
-            with await self._turns.take(key) as line:
+        if line := self._turns.take_free(key):  # otherwise the program registers the name, or gives it up
+            with line:
                 if self._to_regain.get(key) is not held or await self._try_to_regain(key, held, line):
                     return
         await sleep(self._clock, RETRY_S)

@@ -60,18 +60,18 @@ class Turns:
         self._clock = clock
         self._lines: dict[bytes, Line] = {}  # by the keys that are taken
 
-    def is_taken(self, key: bytes) -> bool:
-        return key in self._lines
-
-    def take_free(self, key: bytes) -> Line:
-        """Take the turn of a key that is not taken."""
+    def take_free(self, key: bytes) -> Line | None:
+        """Take the turn of a key immediately. Returns None if it is taken."""
+        if key in self._lines:
+            return None
         line = self._lines[key] = Line(self._lines, key)
         return line
 
     async def take(self, key: bytes, limit_s: float | None = None) -> Line:
         """Raises `NoQuorum` if the earlier ones take longer than `limit_s` (default 5) seconds."""
-        if (line := self._lines.get(key)) is None:
-            return self.take_free(key)
+        if free := self.take_free(key):
+            return free
+        line = self._lines[key]
         try:
             async with timeout(self._clock, LIMIT_S if limit_s is None else limit_s):
                 await line.wait()

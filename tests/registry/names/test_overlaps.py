@@ -408,3 +408,32 @@ def test_processes_that_died_while_they_waited_for_a_name_do_not_keep_it_from_a_
             assert {type(one) for one in refused} == {NotLocal}
 
     run(main())
+
+
+def test_a_name_that_another_node_takes_meanwhile_fails_alone_in_its_group() -> None:
+    async def main() -> None:
+        async with Names("ab") as names:
+            mine, theirs = names.sleeper("a"), names.sleeper("b")
+            asked = [names["a"].register(number, mine) for number in range(10)]
+            *results, won = await asyncio.gather(
+                *asked, names["b"].register(7, theirs), return_exceptions=True
+            )
+            lost = results.pop(7)
+            assert isinstance(lost, NameTaken) and (lost.owner, lost.fence) == (theirs, won.fence)
+            assert all(claim.valid() for claim in results)
+
+    run(main())
+
+
+def test_a_registration_that_hangs_does_not_hold_up_other_names() -> None:
+    async def main() -> None:
+        async with Names("a") as names:
+            pid = names.sleeper("a")
+            delayed(names, "a", before_s=3600)
+            hanging = asyncio.ensure_future(names["a"].register("first", pid))
+            await turns()
+            assert (await names["a"].register("second", pid)).valid()
+            assert not hanging.done()
+            hanging.cancel()
+
+    run(main())

@@ -297,14 +297,16 @@ def test_of_three_who_register_at_once_exactly_one_wins() -> None:
     run(main())
 
 
-def test_registrations_at_once_do_not_wait_for_each_other() -> None:
+def test_concurrent_registrations_travel_together() -> None:
     async def main() -> None:
         async with Names("a") as names:
             pid = names.sleeper("a")
             tasks = [asyncio.ensure_future(names["a"].register(number, pid)) for number in range(64)]
-            await asyncio.sleep(0)
-            assert sum(1 for item in names.backend.machine.range(b"n/") if item.value) == 64
-            assert len({claim.fence for claim in await asyncio.gather(*tasks)}) == 64
+            claims = await asyncio.gather(*tasks)
+            assert [claim.name for claim in claims if claim.valid()] == list(range(64))
+            stored = names.backend.machine.range(b"n/")
+            assert sorted(claim.fence for claim in claims) == sorted(item.create_revision for item in stored)
+            assert len({claim.fence for claim in claims}) <= 3  # transactions
 
     run(main())
 
