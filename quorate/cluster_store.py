@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
-from typing import Literal
+from typing import Literal, cast
 
 from quorate.consensus import (
     DataDir,
@@ -54,7 +54,6 @@ AnyStore = MemoryStore | RaftStore | MemberStore | Store
 Engine = Literal["raft", "pysyncobj", "memory", "sql"] | EtcdAddress
 Role = Literal["voter", "member"]
 _SHARED, _NAMES, _PACE = "shared store", "names in", "election"  # features, or how they begin
-_CHANNELS = {channel: Channel(channel) for channel in StoreChannel}
 REPLICATED = {
     "raft": Raft,
     "pysyncobj": PySyncObjCore,
@@ -325,7 +324,7 @@ async def open_store(
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
     for channel in StoreChannel:
-        node.lowlevel.on_channel(_CHANNELS[channel], partial(_receive, store, channel))
+        node.lowlevel.on_channel(Channel(channel), partial(_receive, store, channel))
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)
     store.subscribe_leader(lambda leader: links.set_led(leader is not None))
     return store
@@ -399,9 +398,8 @@ class _Wire:
         self._links = links
         self._contacts = frozenset(contacts)
         self._kept: set[str] = set()
-
-    def send(self, peer: str, channel: StoreChannel, payload: bytes) -> bool:
-        return self._node.lowlevel.send_channel(peer, _CHANNELS[channel], payload)
+        # Each `StoreChannel` equals the `Channel` of its name.
+        self.send = cast("Callable[..., bool]", node.lowlevel.send_channel)
 
     def linked(self) -> Collection[str]:
         return self._links.connected()

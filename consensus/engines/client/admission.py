@@ -151,17 +151,15 @@ class Admission:
             timer.cancel()
             queue.pop(turn, None)
 
-    def answered(self, requests: RequestWindow) -> None:
-        """One of these requests has its result, but has not been released yet."""
-        self._answered_at = self._clock.monotonic()
-        self.congestion.answered(requests.under_way)
-
     def look(self, now: float, session_left: float) -> None:
         """See `Congestion.look`."""
         self.congestion.look(now, session_left, self._requests.under_way)
 
-    def release(self, requests: RequestWindow, sequence: int) -> None:
-        """End a request, whatever its outcome."""
+    def release(self, requests: RequestWindow, sequence: int, *, answered: bool = False) -> None:
+        """End a request, whatever its outcome. It was `answered` if it has its result."""
+        if answered:
+            self._answered_at = self._clock.monotonic()
+            self.congestion.answered(requests.under_way)
         requests.end(sequence)
         if self._urgent or self._others:
             self.admit()

@@ -60,12 +60,18 @@ class Write:
 
 
 class PendingWrites:
-    """Commands that this node wants to add to the log."""
+    """Commands that this node wants to add to the log. `withdraw(id)` recalls a copy that has not left this node yet."""
 
     def __init__(
-        self, ask: Ask, next_id: Callable[[], int], retry_s: float, no_answer: NoAnswer = no_answer
+        self,
+        ask: Ask,
+        next_id: Callable[[], int],
+        withdraw: Callable[[int], None],
+        retry_s: float,
+        no_answer: NoAnswer = no_answer,
     ) -> None:
         self._ask = ask
+        self._withdraw = withdraw
         self._no_answer = no_answer
         self._next_id = next_id
         self._retry_s = retry_s
@@ -81,7 +87,11 @@ class PendingWrites:
         return command in self._by_command
 
     def add(self, command: bytes, deadline: float, now: float) -> Write:
-        """Send `command`, repeatedly if necessary, until it is applied or late. Commands must be unique."""
+        """Send `command`, repeatedly if necessary, until it is applied or late. Commands must be unique.
+
+        The write is `done` with its outcome if it was applied, and otherwise with an error: one of those of `Store.txn`,
+        or `ClientGone`. A caller that stops waiting must `drop` it.
+        """
         assert command not in self._by_command, "the command is already pending"
         write = Write(command, deadline, asyncio.get_running_loop().create_future(), self._next_id())
         self._by_command[command] = self._by_id[write.id] = write
@@ -92,6 +102,7 @@ class PendingWrites:
         """Stop sending it. Copies that were sent may still be applied."""
         if self._by_id.pop(write.id, None) is not None:
             del self._by_command[write.command]
+            self._withdraw(write.id)
 
     def applied(self, entries: Sequence[Applied]) -> None:
         """The local replica applied these entries, whichever nodes sent them."""
@@ -102,22 +113,17 @@ class PendingWrites:
             write = pending.get(entry.command)
             if write is None:
                 continue
-            if write.copies > 1 and entry.outcome.status is Status.OVERLOADED:
+            outcome = entry.outcome
+            if write.copies > 1 and outcome.status is Status.OVERLOADED:
                 write.copies -= 1  # this copy did nothing, another one may succeed
-                continue
-            del pending[write.command], self._by_id[write.id]
-            if not write.done.done():
-                write.done.set_result(entry.outcome)
-
-    def error(self, write: Write, outcome: Outcome) -> StoreError | TooLarge | None:
-        """The error for the caller of a write with this outcome; None if it was applied.
-
-        The replica sees every copy in the order of the log. If the session had ended at the first of them, it had ended
-        at all of them, unless entries were skipped.
-        """
-        if outcome.status is Status.CLIENT_GONE and not write.skipped:
-            return ClientGone(f"{outcome.detail}; nothing happened")
-        return error_of(outcome, sent_once=write.copies <= 1)
+            elif outcome.status is not Status.DONE and (error := self._error(write, outcome)) is not None:
+                self._fail(write, error)
+            else:
+                del pending[write.command], self._by_id[write.id]
+                if write.copies > 1:
+                    self._withdraw(write.id)
+                if not write.done.done():
+                    write.done.set_result(outcome)
 
     def refused(self, peer: str, refusal: Refused) -> None:
         """The store of `peer` refused a copy. It is sent again at the next tick, or when the leader changes.
@@ -170,6 +176,16 @@ class PendingWrites:
             if write.first_sent_at == NEVER:
                 write.first_sent_at = now
             write.copies += 1
+
+    def _error(self, write: Write, outcome: Outcome) -> StoreError | TooLarge | None:
+        """The error for the caller of a write with this outcome; None if it was applied.
+
+        The replica sees every copy in the order of the log. If the session had ended at the first of them, it had ended
+        at all of them, unless entries were skipped.
+        """
+        if outcome.status is Status.CLIENT_GONE and not write.skipped:
+            return ClientGone(f"{outcome.detail}; nothing happened")
+        return error_of(outcome, sent_once=write.copies <= 1)
 
     def _fail(self, write: Write, error: Exception) -> None:
         self.drop(write)

@@ -54,17 +54,18 @@ def window_end(offset: int) -> int:
 def read_raft(values: object) -> RaftMessage:
     """Decode a message between Raft cores. Raises `ValueError`, also if a member in it has no valid `voter_id`."""
     message = decode_raft(values)
-    configurations: list[Configuration] = []
-    if isinstance(message, SnapshotChunk):
-        configurations = [message.meta.configuration]
-    elif isinstance(message, AppendRequest):
-        entries = message.entries
-        configurations = [one for _, one in configurations_in(entries, entries.first_index)]
-    for configuration in configurations:
-        for member in sorted(configuration.members):
-            if not _VOTER_ID.fullmatch(member):
-                raise ValueError(f"{member!r} is not the id of a node and its data directory")
+    if isinstance(message, AppendRequest):
+        for _, configuration in configurations_in(message.entries, message.entries.first_index):
+            _require_voter_ids(configuration)
+    elif isinstance(message, SnapshotChunk):
+        _require_voter_ids(message.meta.configuration)
     return message
+
+
+def _require_voter_ids(configuration: Configuration) -> None:
+    for member in sorted(configuration.members):
+        if not _VOTER_ID.fullmatch(member):
+            raise ValueError(f"{member!r} is not the id of a node and its data directory")
 
 
 class RefusalReason(IntEnum):
@@ -385,7 +386,7 @@ def _log_part(values: list[object]) -> AppendRequest | SnapshotChunk | Heartbeat
         part = read_raft(values)
     except ValueError as error:
         raise DecodeError(f"a part of the log cannot be decoded: {error}") from error
-    if not isinstance(part, AppendRequest | SnapshotChunk | Heartbeat):
+    if not isinstance(part, (AppendRequest, SnapshotChunk, Heartbeat)):
         raise DecodeError(f"a {type(part).__name__} is no part of the log")
     return part
 

@@ -18,8 +18,8 @@ from functools import partial
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
-from quorate.consensus.state.commands import CloseSession, Request
-from quorate.consensus.state.machine import Outcome, Status, StoreMachine
+from quorate.consensus.state.commands import CloseSession, Request, Txn
+from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.consensus.store import (
     NO_SESSION,
     Cached,
@@ -40,7 +40,7 @@ from quorate.consensus.watches import Freshness, Subscribers, Watches, differenc
 from quorate.core import Clock, ConfigError, Entropy, Timer
 
 from . import protocol
-from .admission import Admission
+from .admission import Admission, RequestWindow
 from .applier import Applied
 from .leader_client import LeaderClient, Outbox, Reply
 from .pending import ClientGone, PendingWrites, ReadBarriers, no_answer
@@ -84,7 +84,11 @@ class StoreClient(ABC):
         )
         retry_s = 2 * timing.election_s
         self._writes = PendingWrites(
-            self._leader_client.ask, self._leader_client.new_id, retry_s, self._no_answer
+            self._leader_client.ask,
+            self._leader_client.new_id,
+            self._leader_client.withdraw,
+            retry_s,
+            self._no_answer,
         )
         self._barriers = ReadBarriers(
             self._leader_client.ask,
@@ -151,34 +155,38 @@ class StoreClient(ABC):
         timeout_s: float | None = None,
         urgent: bool = False,
     ) -> TxnResult:
-        self.check_running()
         deadline = self._deadline(timeout_s)
         txn = commands.pack_txn(if_, then, else_)
         commands.require_once(txn)
         while True:
-            turn = self._admission.enter()
-            waits = turn is None
-            if turn is None:  # raise before waiting if it is too large
-                size_bytes = len(commands.encode(Request(NO_SESSION, 0, 0, txn)))
-                turn = await self._admission.acquire(deadline, size_bytes, urgent=urgent)
-            requests, sequence = turn
+            requests, sequence = self._admission.enter() or await self._wait_for_turn(txn, deadline, urgent)
+            write = result = None
             try:
-                if waits:
-                    self.check_running()
                 request = Request(requests.session, sequence, requests.floor, txn)
                 command = commands.encode(request)
                 self._machine.expect(command, request)
                 requests.weigh(sequence, len(command))
-                outcome, _ = await self.write(command, deadline)
-                self._admission.answered(requests)
-            except ClientGone:
+                write = self._writes.add(command, deadline, self._clock.monotonic())
+                result = (await write.done).result
+                assert result is not None
+                return result
+            except ClientGone:  # nothing happened, so repeat it under the next session
                 self._keeper.refused(requests.session)
                 self.check_running()
-                continue  # nothing happened, so repeat it under the next session
             finally:
-                self._admission.release(requests, sequence)
-            assert outcome.result is not None
-            return outcome.result
+                if write is not None and result is None:
+                    self._writes.drop(write)
+                self._admission.release(requests, sequence, answered=result is not None)
+
+    async def _wait_for_turn(self, txn: Txn, deadline: float, urgent: bool) -> tuple[RequestWindow, int]:
+        size_bytes = len(commands.encode(Request(NO_SESSION, 0, 0, txn)))  # raises if it is too large
+        turn = await self._admission.acquire(deadline, size_bytes, urgent=urgent)
+        try:
+            self.check_running()
+        except StoreError:
+            self._admission.release(*turn)
+            raise
+        return turn
 
     async def get(self, key: bytes, *, timeout_s: float | None = None) -> KeyValue | None:
         await self._barrier(timeout_s)
@@ -202,7 +210,8 @@ class StoreClient(ABC):
         return self._freshness.age_s(self._clock.monotonic())
 
     def peek(self, key: bytes) -> Cached[KeyValue | None]:
-        return Cached(self._machine.get(key), self._freshness.age_s(self._clock.monotonic()))
+        found = self._machine.get(key), self._freshness.age_s(self._clock.monotonic())
+        return tuple.__new__(Cached, found)  # twice as fast as `Cached(...)`
 
     def peek_range(self, prefix: bytes) -> Cached[list[KeyValue]]:
         return Cached(self._machine.range(prefix), self.age_s())
@@ -359,19 +368,17 @@ class StoreClient(ABC):
         """Have a command applied. Returns the outcome and when it was first sent. Raises as `txn`, and `ClientGone`."""
         write = self._writes.add(command, deadline, self._clock.monotonic())
         try:
-            outcome = await write.done
+            return await write.done, write.first_sent_at
         finally:
             self._writes.drop(write)
-            self._leader_client.withdraw(write.id)
-        if outcome.status is not Status.DONE and (error := self._writes.error(write, outcome)) is not None:
-            raise error
-        return outcome, write.first_sent_at
 
     async def _barrier(self, timeout_s: float | None) -> None:
-        self.check_running()
         await self._barriers.wait(self._deadline(timeout_s))
 
     def _deadline(self, timeout_s: float | None) -> float:
+        """The deadline of a request that begins now. Raises as `check_running`."""
+        if self._stopped is not None or self._closing is not None:
+            self.check_running()
         return self._clock.monotonic() + (self._timing.request_s if timeout_s is None else timeout_s)
 
     def _send_message(self, peer: str, message: Message) -> bool:

@@ -191,13 +191,10 @@ class MemberStore(StoreClient):
             return
         entries = part.entries
         if entries.data:
-            try:
-                configurations = configurations_in(entries, entries.first_index)
-            except ValueError as error:
-                raise DecodeError(f"{self._source} sent an invalid configuration: {error}") from error
+            configurations = configurations_in(entries, entries.first_index)  # `decode` has checked them
             if configurations:
                 self._configuration = configurations[-1][1]
-            self._index, self._term = entries.last_index, entries.runs[-1].term
+            self._index, self._term = self._index + len(entries.data), entries.runs[-1].term
             self._incoming = None
         self._follow()
         self._applier.apply(entries)  # the next ones are a round trip away

@@ -176,10 +176,11 @@ class SqlStore(StoreClient):
             self._tick_in(max(BUSY_READ_S, due - self._clock.monotonic()))
 
     def _deadline(self, timeout_s: float | None) -> float:
+        deadline = super()._deadline(timeout_s)
         if self._rests:
             self._rests = False
             self._tick_in(self._timing.heartbeat_s / 2)
-        return super()._deadline(timeout_s)
+        return deadline
 
     def _tick_in(self, delay_s: float) -> None:
         if self._timer is not None:

@@ -19,6 +19,7 @@ from quorate.consensus.state.commands import (
     ProlongSession,
     Request,
     RequestLimits,
+    decode,
     encode,
     pack_txn,
 )
@@ -714,3 +715,23 @@ def test_sessions_are_limited_for_each_holder_and_in_all(monkeypatch: pytest.Mon
     assert opens("d", b"1").status is Status.OVERLOADED
     driver.apply(CloseSession(first.session))
     assert opens("b", b"3").opened
+
+
+def test_an_expected_command_is_not_decoded_again_unless_too_many_were_never_applied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    decoded: list[bytes] = []
+
+    def counted(data: bytes) -> Command:
+        decoded.append(data)
+        return decode(data)
+
+    monkeypatch.setattr("quorate.consensus.state.commands.decode", counted)
+    machine, value = StoreMachine(), bytes(machine_module.EXPECTED_BYTES // 4)
+    requests = [Request(1, number, 0, pack_txn((), (Put(b"k", value),))) for number in range(6)]
+    for request in requests:
+        machine.expect(encode(request), request)
+    machine.apply(1, encode(requests[-1]))
+    assert not decoded
+    machine.apply(2, encode(requests[0]))
+    assert len(decoded) == 1

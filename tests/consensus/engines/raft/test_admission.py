@@ -273,7 +273,7 @@ def test_who_waits_in_vain_while_others_are_answered_hears_that_there_is_too_muc
             await turns(3)
             clock.advance(1.0)
             if answered:
-                turnstile.answered(inside[1][0])
+                turnstile.release(*inside[1], answered=True)
             clock.advance(4.0)
             await turns(3)
             assert isinstance(waiting.exception(), error)

@@ -18,7 +18,6 @@ from quorate.consensus.errors import (
     OutcomeUnknown,
     Overloaded,
     SessionLost,
-    StoreError,
     StoreStopped,
 )
 from quorate.consensus.state.machine import Outcome, Status
@@ -35,6 +34,7 @@ class Line:
     def __init__(self) -> None:
         self.leader: str | None = "a"
         self.asked: list[tuple[str, LeaderRequest]] = []
+        self.withdrawn: list[int] = []
         self.last_id = 100
 
     def ask(self, question: LeaderRequest) -> str | None:
@@ -49,13 +49,12 @@ class Line:
 
 def new_writes() -> tuple[PendingWrites, Line]:
     line = Line()
-    return PendingWrites(line.ask, line.new_id, RETRY_S), line
+    return PendingWrites(line.ask, line.new_id, line.withdrawn.append, RETRY_S), line
 
 
-def error_of(writes: PendingWrites, write: Write) -> BaseException | StoreError | None:
+def error_of(write: Write) -> BaseException | None:
     """The error for its caller; None if it was applied."""
-    failure = write.done.exception()
-    return failure if failure is not None else writes.error(write, write.done.result())
+    return write.done.exception()
 
 
 def refusal(write: Write, why: RefusalReason = RefusalReason.NOT_LEADER, leader: str = "") -> Refused:
@@ -71,7 +70,7 @@ def test_a_write_that_never_left_has_not_happened() -> None:
             writes.tick(now)
         assert not write.done.done()
         writes.tick(3.0)
-        assert isinstance(error_of(writes, write), NoQuorum) and len(writes) == 0
+        assert isinstance(error_of(write), NoQuorum) and len(writes) == 0
 
     run(main())
 
@@ -87,9 +86,9 @@ def test_a_write_that_left_is_unknown_and_one_whose_copies_were_all_refused_is_n
         writes.refused("b", refusal(half))
         line.leader = None
         writes.tick(3.0)
-        assert isinstance(error_of(writes, left), OutcomeUnknown)
-        assert isinstance(error_of(writes, refused), NoQuorum)
-        assert isinstance(error_of(writes, half), OutcomeUnknown)  # the copy to a may have been accepted
+        assert isinstance(error_of(left), OutcomeUnknown)
+        assert isinstance(error_of(refused), NoQuorum)
+        assert isinstance(error_of(half), OutcomeUnknown)  # the copy to a may have been accepted
 
     run(main())
 
@@ -158,10 +157,10 @@ def test_overload_is_said_only_when_no_copy_can_be_taken_any_more() -> None:
         writes.refused("a", refusal(one))
         writes.refused("b", refusal(one, RefusalReason.OVERLOADED))
         writes.refused("b", refusal(two, RefusalReason.OVERLOADED))
-        assert isinstance(error_of(writes, one), Overloaded)
+        assert isinstance(error_of(one), Overloaded)
         assert not two.done.done()
         writes.applied([Applied(1, 1, b"two", DONE)])
-        assert error_of(writes, two) is None
+        assert error_of(two) is None
 
     run(main())
 
@@ -177,8 +176,8 @@ def test_of_two_copies_that_the_replicas_find_too_many_the_second_decides() -> N
         assert not lucky.done.done() and not unlucky.done.done()
         writes.applied([Applied(1, 1, b"lucky", DONE)])
         writes.applied([Applied(1, 1, b"unlucky", overloaded)])
-        assert error_of(writes, lucky) is None
-        assert isinstance(error_of(writes, unlucky), Overloaded)
+        assert error_of(lucky) is None
+        assert isinstance(error_of(unlucky), Overloaded)
 
     run(main())
 
@@ -192,8 +191,8 @@ def test_a_session_that_is_over_is_certain_unless_entries_were_skipped() -> None
         writes.applied([Applied(1, 1, b"seen", gone)])
         writes.skipped(0.2)
         writes.applied([Applied(1, 1, b"skipped", gone)])
-        assert isinstance(error_of(writes, seen), ClientGone)
-        told = error_of(writes, skipped)
+        assert isinstance(error_of(seen), ClientGone)
+        told = error_of(skipped)
         assert isinstance(told, OutcomeUnknown) and not isinstance(told, SessionLost)
 
     run(main())
@@ -209,7 +208,22 @@ def test_what_is_applied_is_done_whoever_proposed_it_and_only_once() -> None:
         writes.applied([Applied(1, 1, b"x", Outcome(Status.STALE, 6))])
         writes.refused("a", refusal(write))
         writes.tick(1e6)
-        assert error_of(writes, write) is None and write.done.result() is DONE
+        assert error_of(write) is None and write.done.result() is DONE
+
+    run(main())
+
+
+def test_a_copy_that_has_not_left_is_withdrawn_when_its_write_ends() -> None:
+    async def main() -> None:
+        writes, line = new_writes()
+        resent, dropped = writes.add(b"resent", 60.0, 0.0), writes.add(b"dropped", 60.0, 0.0)
+        late = writes.add(b"late", 1.0, 0.0)
+        writes.resend(0.1)
+        writes.applied([Applied(1, 1, b"resent", DONE)])
+        writes.drop(dropped)
+        writes.tick(1.0)
+        assert line.withdrawn == [resent.id, dropped.id, late.id] and len(writes) == 0
+        assert isinstance(error_of(late), OutcomeUnknown)
 
     run(main())
 
@@ -221,8 +235,8 @@ def test_the_end_tells_those_whose_copies_left_that_nobody_knows() -> None:
         line.leader = None
         stayed = writes.add(b"stayed", 60.0, 0.0)
         writes.fail_all(lambda copies: OutcomeUnknown("?") if copies else StoreStopped("nothing"))
-        assert isinstance(error_of(writes, left), OutcomeUnknown)
-        assert isinstance(error_of(writes, stayed), StoreStopped)
+        assert isinstance(error_of(left), OutcomeUnknown)
+        assert isinstance(error_of(stayed), StoreStopped)
 
     run(main())
 
