@@ -66,13 +66,11 @@ docs: $(READY)   ## the documentation site, in build/site
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
 	@$(BIN)/python -m website
 
-bench: $(READY)  ## figures, beside peers in the same run
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
-	@$(BIN)/python -m benchmarks
+bench: $(READY)  ## figures beside their peers, in under ten minutes; ROWS="durable call" for some
+	@$(BIN)/python -m benchmarks $(ROWS)
 
-evidence: $(READY) ## the table of docs/evidence.md, in ten minutes; run it on an idle machine
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group bench
-	@$(BIN)/python -m benchmarks.evidence
+evidence: $(READY) ## the same run, which also writes the tables of docs/evidence.md; run it on an idle machine
+	@$(BIN)/python -m benchmarks --evidence
 
 sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change, and on a database; SEEDS=1..1000 for more
 	@for workload in $(WORKLOADS); do \

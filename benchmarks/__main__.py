@@ -1,78 +1,110 @@
-"""`python -m benchmarks [NAME ...] [--json]`: see `BENCHMARKS` for the names; all of them by default."""
+"""The command `python -m benchmarks`: measures rows beside their peers, and prints each as soon as it is known."""
 
-import json
-import platform
-from collections.abc import Callable
+import asyncio
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
-from . import (
-    actors,
-    calls,
-    cluster,
-    dashboard,
-    entities,
-    failover,
-    hashing,
-    keyed,
-    linear,
-    members,
-    pauses,
-    raft_core,
-    registry,
-    scrape,
-    simulation,
-    singletons,
-    startup,
-    streams,
-)
-from .links import comparison as links
-from .sql import comparison as sql
-from .table import Row, as_json, show
+from . import calls, report
+from .harness import TURN_LIMIT_MS, Result, Row, measure
+from .rows import failover, messages, names, scale, sql, writes
+from .site import TINY, Size
 
-BENCHMARKS: dict[str, Callable[[], list[Row]]] = {
-    "actors": actors.run,
-    "links": links.run,
-    "raft-core": raft_core.run,
-    "pauses": pauses.run,
-    "registry": registry.run,
-    "failover": cluster.failover,
-    "watchdog": failover.run,
-    "sql": sql.run,
-    "singletons": singletons.run,
-    "objects": singletons.objects,
-    "keyed": keyed.run,
-    "entities": entities.run,
-    "streams": streams.run,
-    "calls": calls.run,
-    "simulation": simulation.run_all,
-    "linear": linear.run,
-    "members": members.run,
-    "dashboard": dashboard.run,
-    "hashing": hashing.run,
-    "startup": startup.run,
-    "scrape": scrape.run,
+ROW_LIMIT_S = 300.0
+GROUPS: dict[str, Callable[[], list[Row]]] = {
+    "writes": writes.rows,
+    "names": names.rows,
+    "remote": messages.remote_rows,
+    "local": messages.local_rows,
+    "failover": failover.rows,
+    "sql": sql.rows,
+    "scale": scale.rows,
 }
+COUNTS = "calls"  # not rows: they have neither a peer nor rounds
+
+
+def chosen(wanted: Sequence[str]) -> list[Row]:
+    """Return the rows with these names, and those of the groups with these names."""
+    groups = {group: rows() for group, rows in GROUPS.items()}
+    known = groups | {row.name: [row] for rows in groups.values() for row in rows}
+    if unknown := [name for name in wanted if name not in known]:
+        raise typer.BadParameter(f"there is no row or group {', '.join(unknown)}; --list shows them")
+    return list({row.name: row for name in wanted for row in known[name]}.values())
+
+
+async def run(rows: Sequence[Row], size: Size, against: Path | None, absent: set[str]) -> list[Result] | None:
+    """Measure and print the rows. If one fails, the others are still measured, and the result is `None`."""
+    task, results, failed = asyncio.current_task(), [], []
+    assert task is not None
+    asyncio.get_running_loop().add_signal_handler(
+        signal.SIGTERM, task.cancel
+    )  # so that the children are ended
+    for row in rows:
+        began = time.monotonic()
+        try:
+            async with asyncio.timeout(ROW_LIMIT_S):
+                found = await measure(row, size, against, absent)
+        except (RuntimeError, OSError) as error:
+            print(f"{row.name} has failed: {str(error) or repr(error)}", file=sys.stderr, flush=True)
+            failed.append(row.name)
+            continue
+        text = "\n".join(map(report.line, found)) or f"{row.name}: not measured"
+        print(f"{text} | took {time.monotonic() - began:.0f} s", flush=True)
+        results += found
+    summary = {
+        "Not installed": sorted(absent),
+        "Targets missed": [one.row.name for one in results if one.met is False],
+        f"Turns over {TURN_LIMIT_MS:.0f} ms": [one.row.name for one in results if one.turn_too_long],
+        "Failed": failed,
+    }
+    for title, listed in summary.items():
+        if listed:
+            print(f"{title}: {', '.join(dict.fromkeys(listed))}")
+    return None if failed else results
 
 
 def main(
-    names: Annotated[list[str] | None, typer.Argument(help=f"any of {', '.join(BENCHMARKS)}")] = None,
-    json_only: Annotated[bool, typer.Option("--json", help="print JSON instead of a table")] = False,
+    wanted: Annotated[
+        list[str] | None, typer.Argument(metavar="[ROW|GROUP]...", help="all by default")
+    ] = None,
+    show: Annotated[bool, typer.Option("--list", help="list the groups and their rows")] = False,
+    tiny: Annotated[bool, typer.Option("--tiny", help="only show that the rows run")] = False,
+    files: Annotated[bool, typer.Option("--files", help=f"with {COUNTS}: the calls in each file")] = False,
+    against: Annotated[
+        Path | None, typer.Option(exists=True, file_okay=False, help="another checkout, as one more peer")
+    ] = None,
+    evidence: Annotated[
+        bool, typer.Option("--evidence", help="write the tables of docs/evidence.md")
+    ] = False,
 ) -> None:
-    """Measure Quorate and the other systems that are installed (erl, etcd) in one run."""
-    unknown = [name for name in names or () if name not in BENCHMARKS]
-    if unknown:
-        raise typer.BadParameter(f"unknown benchmark {', '.join(unknown)}; use {', '.join(BENCHMARKS)}")
-    rows: list[Row] = []
-    for name in names or BENCHMARKS:
-        rows += BENCHMARKS[name]()
-    if not json_only:
-        console = Console()
-        console.print(f"Python {platform.python_version()}, {platform.machine()}; medians of several rounds")
-        show(rows, console)
-    typer.echo(json.dumps(as_json(rows)))
+    """Measure Quorate beside its peers. Exits with 1 if a row fails to run; a missed target is only reported."""
+    if show:
+        for group in GROUPS:
+            print(f"{group}: {' '.join(row.name for row in chosen([group]))}")
+        print(f"{COUNTS}: the Python function calls of an operation")
+        return
+    if evidence and (wanted or tiny or against):
+        raise typer.BadParameter(
+            "--evidence needs all rows at their full size, so it takes no other argument"
+        )
+    if against is not None and not (against / "quorate" / "__init__.py").exists():
+        raise typer.BadParameter(f"{against} is not a checkout of Quorate")
+    load, absent = os.getloadavg()[0], set[str]()
+    wanted = wanted or [COUNTS, *GROUPS]
+    rows = chosen([name for name in wanted if name != COUNTS])
+    if COUNTS in wanted:
+        calls.show(files)
+    results = asyncio.run(run(rows, TINY if tiny else Size(), against, absent))
+    if results is None:
+        raise typer.Exit(1)
+    if evidence:
+        report.write(report.tables(results, report.conditions(load, absent)))
 
 
 if __name__ == "__main__":

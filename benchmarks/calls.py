@@ -1,115 +1,122 @@
-"""The Python function calls of one operation: `python -m benchmarks calls`. Unlike a time, a count hardly depends on the machine.
+"""Counts the Python function calls of one operation: `python -m benchmarks calls`. Unlike a time, a count hardly depends on the machine.
 
-A voter and a member run in this process, so a count includes both sides. Each resumption of a coroutine counts as a call. A figure is
-the least of many operations, because timers add calls to some of them. On a very busy machine they add to all, so the test of
-the budgets counts in a simulation.
+A voter and a member run in this process, so a count includes both sides. Each frame that is entered counts, also each resumption
+of a coroutine or generator. Frames of this file do not. Timers add calls to some operations, so a count is the mean of the
+quietest stretch of operations.
 """
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from tempfile import TemporaryDirectory
 from types import FrameType
+from typing import Any
 
 import quorate
-from quorate import Name, Node, Ref
 
-from .etcd import free_ports
-from .singletons import COOKIE, Cell, Plain
-from .table import Row
+from .site import free_ports
+from .worker import COOKIE
 
-WARM_UP, COUNTED = 10, 100  # operations
-NOT_COUNTED = ("benchmarks.", "quorate.jepsen_like.")  # modules
-BUDGETS = {
-    "local call to a singleton": 20,
-    "local call to an entity": 24,
-    "remote call to a singleton, beyond one to a pid": 20,
-    "remote call to an entity, beyond one to a pid": 25,
+WARM_UP, STRETCHES, STRETCH = 30, 10, 8
+GROWTH = 1.1  # of a recorded count, that the test allows
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    recorded: int  # write the new count here when a change shortens the way
+    budget: int
+
+
+LIMITS = {
+    "local call to a pid": Limit(recorded=2, budget=2),
+    "local call to a singleton": Limit(recorded=18, budget=20),
+    "local call to an entity": Limit(recorded=19, budget=24),
+    "remote call to a pid": Limit(recorded=104, budget=45),
+    "remote call to a singleton": Limit(recorded=122, budget=65),
+    "remote call to an entity": Limit(recorded=124, budget=70),
+    "write of a Durable, one voter": Limit(recorded=842, budget=400),
+    "registration, one voter": Limit(recorded=639, budget=300),
 }
 
 
-class Account(quorate.Durable):
-    def add(self) -> None:
-        self.state["count"] = self.state.get("count", 0) + 1
+class Plain(quorate.GenServer):
+    def echo(self, value: int) -> int:
+        return value
 
 
-async def function_calls(operation: Callable[[], Awaitable[object]]) -> float:
-    """How many functions the operation calls, besides those of the benchmarks and the simulation."""
-    counts: list[int] = []
+class Cell(quorate.Singleton[None], name="cell"):
+    def echo(self, value: int) -> int:
+        return value
+
+
+class Account(quorate.Durable, name="account"):
+    def add(self, amount: int) -> int:
+        self.state["balance"] = self.state.get("balance", 0) + amount
+        return int(self.state["balance"])
+
+
+async def calls_by_file(operation: Callable[[], Awaitable[object]]) -> dict[str, float]:
+    stretches: list[Counter[str]] = []
 
     def observe(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and not frame.f_globals.get("__name__", "").startswith(NOT_COUNTED):
-            counts[-1] += 1
+        if event == "call" and frame.f_code.co_filename != __file__:
+            stretches[-1][frame.f_code.co_filename] += 1
 
-    for _ in range(WARM_UP + COUNTED):
-        counts.append(0)
+    for _ in range(WARM_UP):
+        await operation()
+    for _ in range(STRETCHES):
+        stretches.append(Counter())
         sys.setprofile(observe)
         try:
-            await operation()
+            for _ in range(STRETCH):
+                await operation()
         finally:
             sys.setprofile(None)
-    return min(counts[WARM_UP:])
+    return {file: calls / STRETCH for file, calls in min(stretches, key=Counter.total).most_common()}
 
 
-@asynccontextmanager
-async def two_nodes() -> AsyncIterator[tuple[Node, Node]]:
-    """A voter that runs all objects, and a member."""
-    name = f"voter@127.0.0.1:{free_ports(1)[0]}"
-    node = partial(Node, cookie=COOKIE, preset="local")
-    with TemporaryDirectory() as folder:
-        async with (
-            node(name, voters=[name], data_dir=folder, exports=[Cell, Account]) as voter,
-            node("member@127.0.0.1", cluster=[name]) as member,
-        ):
-            await voter.ready(timeout_s=60)
-            await member.ready(timeout_s=60)
-            yield voter, member
-
-
-async def of_calls(voter: Node, member: Node) -> dict[str, float]:
-    """The counts for calls. They include all keys of `BUDGETS`."""
-    pid, found = (await voter.start(Plain)).pid, {}
-    for where, node in (("local", voter), ("remote", member)):
-        by_pid = found[f"{where} call to a pid"] = await function_calls(
-            partial(node.ref(pid, Plain).call, Plain.add)
-        )
-        refs: dict[str, Ref[Cell]] = {
-            "a singleton": await node.singleton(Name(Cell, "cell")),
-            "an entity": node.entity(Cell, "key"),
-        }
-        for what, ref in refs.items():
-            calls = found[f"{where} call to {what}"] = await function_calls(partial(ref.call, Cell.add))
-            if node is member:
-                found[f"remote call to {what}, beyond one to a pid"] = calls - by_pid
-    return found
-
-
-async def of_writes(voter: Node) -> dict[str, float]:
-    account, numbers = voter.entity(Account, "key"), count()
+async def counts() -> dict[str, dict[str, float]]:
+    """Return the calls in each file, for each operation of `LIMITS`."""
+    name, numbers = f"voter@127.0.0.1:{free_ports(1)[0]}", count()
+    node = partial(quorate.Node, cookie=COOKIE)
 
     async def register() -> None:
         await voter.registry.register(f"name/{next(numbers)}", await voter.start(Plain))
 
-    return {
-        "write of a Durable, one voter": await function_calls(partial(account.call, Account.add)),
-        "registration, one voter": await function_calls(register),
-    }
+    with TemporaryDirectory() as folder:
+        async with (
+            node(name, voters=[name], data_dir=folder, exports=[Plain, Cell, Account]) as voter,
+            node("member@127.0.0.1", cluster=[name]) as member,
+        ):
+            await voter.ready()
+            await member.ready()
+            pid, operations = (await voter.start(Plain)).pid, dict[str, Any]()
+            for where, caller in (("local", voter), ("remote", member)):
+                singleton = await caller.singleton(quorate.Name(Cell, "cell"))
+                operations |= {
+                    f"{where} call to a pid": partial(caller.ref(pid, Plain).call, Plain.echo, 1),
+                    f"{where} call to a singleton": partial(singleton.call, Cell.echo, 1),
+                    f"{where} call to an entity": partial(caller.entity(Cell, "key").call, Cell.echo, 1),
+                }
+            operations["write of a Durable, one voter"] = partial(
+                voter.entity(Account, "key").call, Account.add, 1
+            )
+            operations["registration, one voter"] = register
+            return {title: await calls_by_file(operation) for title, operation in operations.items()}
 
 
-def run() -> list[Row]:
-    async def counts() -> dict[str, float]:
-        async with two_nodes() as (voter, member):
-            return await of_calls(voter, member) | await of_writes(voter)
-
-    return [
-        Row(
-            title,
-            "quorate",
-            calls,
-            "function calls",
-            note=f"budget {BUDGETS[title]}" if title in BUDGETS else "",
+def show(with_files: bool) -> None:
+    for title, files in quorate.run(counts()).items():
+        calls, limit = round(sum(files.values())), LIMITS[title]
+        verdict = "met" if calls <= limit.budget else "missed"
+        print(
+            f"{title:30} {calls:4} calls in {len(files):3} files | recorded {limit.recorded:3} | budget {limit.budget:3}, {verdict}"
         )
-        for title, calls in (quorate.run(counts()) or {}).items()
-    ]
+        if with_files:
+            print(
+                "    "
+                + ", ".join(f"{'/'.join(file.split('/')[-2:])} {some:.0f}" for file, some in files.items())
+            )

@@ -4,9 +4,10 @@ python -m benchmarks.hashing [--plot FILE]
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from statistics import median
 from time import perf_counter
 from typing import Annotated
 
@@ -14,12 +15,10 @@ import typer
 
 from quorate.hashing import BoundedLoad, Jump, Maglev, Placement, Rendezvous, Ring
 
-from .plot import draw
-from .table import Row, measured, median
-
 NODES = 100
 KEYS = [f"session/{number}" for number in range(100 * NODES)]
 ROUNDS = 5
+WIDTH, HEIGHT = 320, 200  # of a panel of the plot
 
 KINDS: dict[str, Callable[[list[str]], Placement]] = {
     "Ring": Ring,
@@ -57,14 +56,27 @@ def look_ups(make: Callable[[list[str]], Placement]) -> list[float]:
     return found
 
 
-def run() -> list[Row]:
-    """Return the figures as rows."""
-    rows = [measured(f"look-ups, {NODES} nodes", name, "/s", look_ups(make)) for name, make in KINDS.items()]
-    for name, make in KINDS.items():
-        found = quality(make)
-        rows.append(Row(f"{NODES} nodes: keys of the busiest", name, found.peak, "x the mean"))
-        rows.append(Row(f"{NODES} nodes: keys that move on a join", name, found.moved, "x its share"))
-    return rows
+def draw(panels: Sequence[tuple[str, Sequence[tuple[str, float]]]]) -> str:
+    """Return one bar chart for each panel, beside each other."""
+    box = f"0 0 {WIDTH * len(panels)} {HEIGHT}"
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{box}" font-family="sans-serif" font-size="12">',
+        '<rect width="100%" height="100%" fill="white"/>',
+    ]
+    for number, (title, values) in enumerate(panels):
+        left, top = number * WIDTH + 10, max(value for _, value in values)
+        step = (WIDTH - 20) / len(values)
+        bar = 0.6 * step
+        parts.append(f'<text x="{left}" y="16" font-weight="bold">{title}</text>')
+        for place, (label, value) in enumerate(values):
+            x, tall = left + place * step, 110 * value / top
+            middle = x + bar / 2
+            parts += [
+                f'<rect x="{x:.0f}" y="{160 - tall:.0f}" width="{bar:.0f}" height="{tall:.0f}" fill="#4477aa"/>',
+                f'<text x="{middle:.0f}" y="{154 - tall:.0f}" text-anchor="middle">{value:,.3g}</text>',
+                f'<text x="{middle:.0f}" y="178" text-anchor="middle">{label}</text>',
+            ]
+    return "\n".join((*parts, "</svg>\n"))
 
 
 def main(plot: Annotated[Path | None, typer.Option(help="write a plot as SVG")] = None) -> None:

@@ -1,0 +1,128 @@
+"""What a row of the table is, and how it is measured.
+
+A row names Quorate's side and its peers. Each is a `Setup`: it starts its processes on a `Site`, and returns a function that
+measures one round. The harness warms all of them up, and then lets them take turns, so that a change in the machine's speed
+affects them alike. Each row has processes of its own, so it measures the same alone as in a whole run.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import median
+
+from .site import NotInstalled, Site, Size
+
+OURS = "Quorate"
+TURN_LIMIT_MS = 20.0
+REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
+
+Values = float | Sequence[float]
+"""The result of a round: one value for each figure of the row."""
+Round = Callable[[], Awaitable[Values]]
+Setup = Callable[[Site], Awaitable[Round]]
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A bound on Quorate's value divided by that of the row's first peer, or on the value itself if `absolute`."""
+
+    least: float | None = None
+    most: float | None = None
+    absolute: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    title: str
+    unit: str
+    target: Target | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """`method` is printed on the evidence page. `rounds` limits the rounds of a slow row, which also gets no warm-up."""
+
+    name: str
+    figures: Sequence[Figure]
+    method: str
+    ours: Setup
+    peers: Mapping[str, Setup] = field(default_factory=dict)
+    rounds: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """One figure, with the rounds of each system. The ratio compares Quorate with the row's first peer."""
+
+    row: Row
+    figure: Figure
+    rounds: Mapping[str, Sequence[float]]
+    turn_ms: float | None
+
+    @property
+    def turn_too_long(self) -> bool:
+        return self.turn_ms is not None and self.turn_ms > TURN_LIMIT_MS
+
+    @property
+    def value(self) -> float:
+        return median(self.rounds[OURS])
+
+    @property
+    def ratio(self) -> float | None:
+        theirs = self.rounds.get(next(iter(self.row.peers), ""))
+        return self.value / median(theirs) if theirs and median(theirs) else None
+
+    @property
+    def met(self) -> bool | None:
+        """Whether the target is met. `None` if there is no target, or its peer was not measured."""
+        target = self.figure.target
+        if target is None or (value := self.value if target.absolute else self.ratio) is None:
+            return None
+        return (target.least is None or value >= target.least) and (
+            target.most is None or value <= target.most
+        )
+
+
+async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) -> list[Result]:
+    """Measure a row, also with the Quorate of the checkout `against`. Adds the programs that are missing to `absent`.
+
+    Returns nothing if Quorate's side needs a missing program.
+    """
+    async with AsyncExitStack() as stack:
+        site = await stack.enter_async_context(Site(size))
+        setups = {name: (setup, site) for name, setup in {OURS: row.ours, **row.peers}.items()}
+        if against is not None:
+            setups[str(against)] = (row.ours, await stack.enter_async_context(Site(size, against)))
+        systems: dict[str, Round] = {}
+        for name, (setup, where) in setups.items():
+            try:
+                systems[name] = await setup(where)
+            except NotInstalled as error:
+                absent.add(error.program)
+                if name == OURS:
+                    return []
+        if row.rounds is None:
+            await _in_turns(systems, 1)
+        found = await _in_turns(systems, min(size.rounds, row.rounds or size.rounds))
+        turn_ms = await site.finish()
+    return [
+        Result(
+            row,
+            figure,
+            {name: [values[index] for values in rounds] for name, rounds in found.items()},
+            turn_ms,
+        )
+        for index, figure in enumerate(row.figures)
+    ]
+
+
+async def _in_turns(systems: Mapping[str, Round], rounds: int) -> dict[str, list[Sequence[float]]]:
+    found: dict[str, list[Sequence[float]]] = {name: [] for name in systems}
+    for _ in range(rounds):
+        for name, one_round in systems.items():
+            values = await one_round()
+            found[name].append(values if isinstance(values, Sequence) else [values])
+            await asyncio.sleep(REST_S)
+    return found

@@ -1,0 +1,1 @@
+"""The systems that Quorate is compared with."""

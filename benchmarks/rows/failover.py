@@ -1,0 +1,117 @@
+"""The time without an owner or a leader, after a voter is killed."""
+
+import asyncio
+import itertools
+import os
+import signal
+import time
+from contextlib import suppress
+from functools import partial
+
+import quorate
+from benchmarks.harness import Figure, Round, Row
+from benchmarks.peers import etcd
+from benchmarks.site import Site, Voters
+from benchmarks.worker import LIMIT_S, Host
+
+from .names import Idle
+
+SETTLE_S = {True: 1.5, False: 0.3}  # for the links of a restarted node, and the imports of its watchdog
+
+
+class Probe(quorate.Singleton[None], name="probe"):
+    def where(self) -> str:
+        return self.pid.node
+
+
+PROBE = quorate.Name(Probe, "probe")
+
+
+async def move_probe(host: Host, to: str) -> None:
+    ref = (await host.node.singleton(PROBE)).within(LIMIT_S)
+    await host.node.singletons.move(PROBE, to)
+    while await ref.call(Probe.where) != to:  # noqa: ASYNC110 -- it asks another node
+        await asyncio.sleep(0.02)
+
+
+async def kill_owner(host: Host, owner: str, pid: int) -> float:
+    ref = (await host.node.singleton(PROBE)).within(LIMIT_S)
+    assert await ref.call(Probe.where) == owner, "the singleton has moved before the kill"
+    began = time.perf_counter()
+    os.kill(pid, signal.SIGKILL)
+    while True:
+        with suppress(quorate.NodeDown):  # the call was sent before this node noticed the death
+            if await ref.call(Probe.where) != owner:
+                return time.perf_counter() - began
+
+
+async def kill_leader(host: Host, pid: int) -> float:
+    ref, began = await host.node.start(Idle), time.perf_counter()
+    os.kill(pid, signal.SIGKILL)
+    while True:
+        try:
+            await host.node.registry.register(f"name/{time.monotonic_ns()}", ref)
+        except quorate.QuorateError:
+            await asyncio.sleep(0.002)
+        else:
+            return time.perf_counter() - began
+
+
+async def _owner_killed(site: Site, watchdog: bool) -> Round:
+    voters, places = Voters(site, [Probe], watchdog=watchdog), itertools.cycle((0, -1))
+    await voters.start()
+    client = await site.node(cluster=voters.names, weight=0)
+
+    async def seconds() -> float:
+        victim = (await voters.start())[next(places)]
+        await client.run(move_probe, victim.name)
+        await asyncio.sleep(SETTLE_S[watchdog])
+        await site.retire(victim)
+        took_s = await client.run(kill_owner, victim.name, victim.process.pid)
+        await victim.process.wait()
+        return took_s
+
+    return seconds
+
+
+async def _leader_killed(site: Site) -> Round:
+    voters = Voters(site)
+
+    async def seconds() -> float:
+        follower, _, leader = await voters.start()
+        await asyncio.sleep(SETTLE_S[False])
+        await site.retire(leader)
+        took_s = await follower.run(kill_leader, leader.process.pid)
+        await leader.process.wait()
+        return took_s
+
+    return seconds
+
+
+def rows() -> list[Row]:
+    return [
+        Row(
+            "owner-killed",
+            [Figure("Owner killed, until its singleton answers elsewhere", "s")],
+            "Three voters with the preset `lan`. The owner gets `SIGKILL`, and a member calls its singleton. In every second round, "
+            "the owner is also the leader.",
+            partial(_owner_killed, watchdog=False),
+            rounds=4,
+        ),
+        Row(
+            "owner-killed-watchdog",
+            [Figure("The same, with the watchdog", "s")],
+            "As `owner-killed`.",
+            partial(_owner_killed, watchdog=True),
+            rounds=4,
+        ),
+        Row(
+            "leader-killed",
+            [Figure("Leader killed, until the next write", "s")],
+            "`SIGKILL`, then a write through a follower. The killed process closes its connections, so Quorate elects immediately. If "
+            "the machine dies, Quorate waits for an election timeout, as etcd does here. etcd's client repeats its write after 0.1 s.",
+            _leader_killed,
+            {"etcd": etcd.leader_killed},
+            rounds=3,
+        ),
+    ]

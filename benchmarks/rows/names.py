@@ -1,0 +1,101 @@
+"""Registrations and look-ups, beside etcd and Erlang's `global`."""
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import quorate
+from benchmarks.harness import Figure, Round, Row, Target
+from benchmarks.peers import erlang, etcd
+from benchmarks.site import Site, Voters, Worker, spread
+from benchmarks.worker import Host, rate
+
+KNOWN = "known"
+PEEKS = 1000  # in one turn of the loop
+
+Workload = Callable[[Host, int, float], Awaitable[float]]
+"""Takes the number of clients and the seconds, and returns the operations per second."""
+
+
+class Idle(quorate.GenServer):
+    """A server to be registered."""
+
+
+async def register(host: Host, clients: int, seconds: float) -> float:
+    node, numbers = host.node, host.kept.setdefault("numbers", itertools.count())
+
+    async def one() -> None:
+        await node.registry.register(f"{node.name}/{next(numbers)}", await node.start(Idle))
+
+    return await rate([one] * clients, seconds)
+
+
+async def look_up(host: Host, clients: int, seconds: float) -> float:
+    async def one() -> None:
+        assert await host.node.registry.whereis(KNOWN)
+
+    return await rate([one] * clients, seconds)
+
+
+async def peek(host: Host, clients: int, seconds: float) -> float:
+    async def many() -> None:
+        find = host.node.registry.peek
+        for _ in range(PEEKS):
+            assert find(KNOWN).value
+        await asyncio.sleep(0)
+
+    await host.node.registry.wait_for(KNOWN)
+    return PEEKS * await rate([many] * clients, seconds)
+
+
+async def announce(host: Host) -> None:
+    await host.node.registry.register(KNOWN, await host.node.start(Idle))
+
+
+def on_nodes(site: Site, nodes: Sequence[Worker], work: Workload, clients: int) -> Round:
+    async def total() -> float:
+        rates = [node.run(work, len(own), site.size.round_s) for node, own in spread(nodes, clients)]
+        return sum(await asyncio.gather(*rates))
+
+    return total
+
+
+async def _ours(site: Site, work: Workload, clients: int) -> Round:
+    nodes = await Voters(site).start()
+    await nodes[-1].run(announce)
+    return on_nodes(site, nodes, work, clients)
+
+
+def rows() -> list[Row]:
+    return [
+        Row(
+            "register",
+            [Figure("Start a server and register it, 64 clients", "/s", Target(least=2.5))],
+            "Three voters. The clients are tasks on those nodes, a third on each. etcd has three members. Its clients run in one more "
+            "process, a third of them on one connection to each member. They only create a key with a lease, if it is absent.",
+            partial(_ours, work=register, clients=64),
+            etcd.clients("register", 64),
+        ),
+        Row(
+            "register-one",
+            [Figure("Start a server and register it, 1 client", "/s", Target(least=1))],
+            "As `register`. Both systems are asked through a follower. Erlang's `global` has three nodes, and is not durable.",
+            partial(_ours, work=register, clients=1),
+            etcd.clients("register", 1) | {"Erlang `global`": erlang.workload("registrations", nodes=3)},
+        ),
+        Row(
+            "look-up",
+            [Figure("Linearizable look-ups, 100 clients", "/s")],
+            "`registry.whereis` of one name, and etcd's `Get` of one key. The clients are placed as in `register`.",
+            partial(_ours, work=look_up, clients=100),
+            etcd.clients("look_up", 100),
+        ),
+        Row(
+            "peek",
+            [Figure("Look-ups in the node's own copy", "/s")],
+            "`registry.peek` on a follower, and `global:whereis_name`.",
+            partial(_ours, work=peek, clients=1),
+            {"Erlang `global`": erlang.workload("peeks", nodes=3)},
+        ),
+    ]

@@ -1,0 +1,229 @@
+"""What many objects cost, in memory and in speed. Most rows compare ten times the usual size with the usual size."""
+
+import asyncio
+import itertools
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from prometheus_client import CollectorRegistry, generate_latest
+
+import quorate
+from benchmarks.harness import Figure, Round, Row, Setup, Target
+from benchmarks.peers import erlang
+from benchmarks.site import Site, Voters, Worker
+from benchmarks.worker import LIMIT_S, Host, for_each, median_us, resident_bytes
+from quorate.jepsen_like import Simulation, simulate
+from quorate.metrics import NodeCollector
+
+from . import names, writes
+from .messages import BURST, Cell
+
+NAMES, ENTITIES, ROWS, MEMBERS, SINGLETONS = 30_000, 10_000, 1_000, 10, 1_000  # the usual sizes
+IDLE_SERVERS = 100_000
+MEMORY = Figure("The same: memory of the largest node", "MB")
+
+
+class Ledger(quorate.Durable, name="ledger"):
+    def put(self, first: int, end: int, amount: int) -> None:
+        for number in range(first, end):
+            self.state["rows"][f"row/{number}"] = amount
+
+
+async def hold_names(host: Host, count: int) -> None:
+    async def some(first: int) -> None:
+        numbers = range(first, min(first + BURST, count))
+        wanted = [
+            (f"{host.node.name}/held/{one}", (await host.node.start(names.Idle)).pid) for one in numbers
+        ]
+        claims = await host.node.registry.register_many(wanted, timeout_s=LIMIT_S)
+        assert all(isinstance(claim, quorate.Claim) for claim in claims)
+
+    await for_each(some, range(0, count, BURST), 2)
+
+
+async def fill_ledger(host: Host, count: int) -> None:
+    ref = host.node.entity(Ledger, "ledger").within(LIMIT_S)
+    for first in range(0, count, BURST):
+        await ref.call(Ledger.put, first, min(first + BURST, count), 0)
+
+
+async def change_row_us(host: Host, count: int, seconds: float) -> float:
+    ref, changes = host.node.entity(Ledger, "ledger"), host.kept.setdefault("changes", itertools.count(1))
+
+    def change() -> Awaitable[None]:
+        number = next(changes)
+        return ref.call(Ledger.put, number % count, number % count + 1, number)
+
+    return await median_us(change, seconds)
+
+
+async def start_entities(host: Host, count: int) -> tuple[float, float]:
+    def start(number: int) -> Awaitable[bytes]:
+        return host.node.entity(Cell, first + number).within(LIMIT_S).call(Cell.echo, b"")
+
+    first = next(host.kept.setdefault("firsts", itertools.count(0, count)))
+    before, began = await resident_bytes(host), time.perf_counter()
+    await for_each(start, range(count), 200)
+    return count / (time.perf_counter() - began), (await resident_bytes(host) - before) / count
+
+
+async def idle_bytes(host: Host, count: int) -> float:
+    before = await resident_bytes(host)
+    for number in range(count):
+        await host.node.start(names.Idle)
+        if number % BURST == 0:
+            await asyncio.sleep(0)
+    return (await resident_bytes(host) - before) / count
+
+
+async def start_singletons(host: Host, count: int) -> None:
+    async def start(number: int) -> None:
+        ref = await host.node.singleton(quorate.Name(Cell, f"cell/{number}"), timeout_s=LIMIT_S)
+        await ref.within(LIMIT_S).call(Cell.echo, b"")
+
+    await for_each(start, range(count), 20)
+
+
+async def scrape_ms(host: Host) -> float:
+    registry = CollectorRegistry()
+    with NodeCollector(host.node, registry):
+        began = time.process_time()
+        await asyncio.to_thread(generate_latest, registry)
+        return 1000 * (time.process_time() - began)
+
+
+async def member_bytes_per_s(host: Host, members: int) -> float:
+    async def traffic(count: int) -> float:
+        async with Simulation(nodes=3 + count, members=count, start=False) as sim:
+            for first in range(0, len(sim.names), 10):
+                some = sim.names[first : first + 10]
+                for name in some:
+                    sim.restart(name)
+                for name in some:
+                    await (await sim.up(name)).ready()
+            await sim.run_for(2.0)
+            before = sim.stats().bytes
+            await sim.run_for(4.0)
+            return (sim.stats().bytes - before) / 4.0
+
+    def per_member() -> float:
+        return (simulate(partial(traffic, members)) - simulate(partial(traffic, 0))) / members
+
+    return await asyncio.to_thread(per_member)  # the simulation has a loop of its own
+
+
+def _with_memory(nodes: Sequence[Worker], speed: Round) -> Round:
+    """The memory is read before the first round, because rounds may add to it."""
+    megabytes: list[float] = []
+
+    async def both() -> list[float]:
+        if not megabytes:
+            megabytes.extend([await node.run(resident_bytes) / 1e6 for node in nodes])
+        value = await speed()
+        assert isinstance(value, float)
+        return [value, max(megabytes)]
+
+    return both
+
+
+async def _names(site: Site, count: int) -> Round:
+    nodes = await Voters(site).start()
+    await asyncio.gather(*(node.run(hold_names, -(-count // len(nodes))) for node in nodes))
+    return _with_memory(nodes, names.on_nodes(site, nodes, names.register, 64))
+
+
+async def _entities(site: Site, count: int) -> Round:
+    nodes = await Voters(site, [writes.Account]).start()
+    await asyncio.gather(
+        *(node.run(writes.open_accounts, first, count, 3) for first, node in enumerate(nodes))
+    )
+    return _with_memory(nodes, writes.writers(site, nodes, min(64, count), count))
+
+
+async def _rows(site: Site, count: int) -> Round:
+    nodes = await Voters(site, [Ledger]).start()
+    await nodes[0].run(fill_ledger, count)
+    return _with_memory(nodes, partial(nodes[0].run, change_row_us, count, site.size.round_s))
+
+
+async def _scrapes(site: Site, count: int) -> Round:
+    node = await site.node([Cell], preset="wan")
+    await node.run(start_singletons, count)
+    return partial(node.run, scrape_ms)
+
+
+async def _members(site: Site, count: int) -> Round:
+    return partial((await site.worker()).run, member_bytes_per_s, count)
+
+
+async def _entity_starts(site: Site) -> Round:
+    return partial((await site.node([Cell])).run, start_entities, site.size.of(ENTITIES))
+
+
+async def _idle_servers(site: Site) -> Round:
+    return partial((await site.node()).run, idle_bytes, site.size.of(IDLE_SERVERS))
+
+
+async def _idle_erlang_servers(site: Site) -> Round:
+    return partial((await erlang.start(site, 1)).ask, "idle_bytes here", float(site.size.of(IDLE_SERVERS)))
+
+
+def _tenfold(setup: Callable[[Site, int], Awaitable[Round]], usual: int) -> tuple[Setup, dict[str, Setup]]:
+    """Return Quorate's side at ten times the usual size, and its peer at the usual size."""
+    return lambda site: setup(site, site.size.of(10 * usual)), {
+        f"with {usual:,}:": lambda site: setup(site, site.size.of(usual))
+    }
+
+
+def rows() -> list[Row]:
+    return [
+        Row(
+            "many-names",
+            [Figure(f"Registrations among {10 * NAMES:,} names", "/s"), MEMORY],
+            "As `register`, after each node has registered a third of the names, each for a server. Memory is resident memory.",
+            *_tenfold(_names, NAMES),
+        ),
+        Row(
+            "many-entities",
+            [Figure(f"`Durable` writes among {10 * ENTITIES:,} running entities", "/s"), MEMORY],
+            "As `durable`, but each client goes round its share of all entities.",
+            *_tenfold(_entities, ENTITIES),
+        ),
+        Row(
+            "many-rows",
+            [Figure(f"Change one of {10 * ROWS:,} rows of a `Durable`, median", "µs"), MEMORY],
+            "Three voters with the default store. One client on a follower changes one row of a table with each call.",
+            *_tenfold(_rows, ROWS),
+        ),
+        Row(
+            "many-members",
+            [Figure(f"Traffic for each of {10 * MEMBERS:,} idle members", "bytes/s")],
+            "Simulated. The traffic of the cluster, less that of its three voters alone, divided by the members.",
+            *_tenfold(_members, MEMBERS),
+            rounds=1,
+        ),
+        Row(
+            "scrape",
+            [Figure(f"A scrape of the metrics with {10 * SINGLETONS:,} singletons, processor time", "ms")],
+            "One node with its store in memory. A thread scrapes and formats, as `prometheus_client.start_http_server` does.",
+            *_tenfold(_scrapes, SINGLETONS),
+        ),
+        Row(
+            "entity-starts",
+            [
+                Figure("Entities started", "/s"),
+                Figure("Memory of a running entity", "bytes", Target(most=2000, absolute=True)),
+            ],
+            f"One node with its store in memory. In each round, 200 clients call {ENTITIES:,} new entities that write nothing.",
+            _entity_starts,
+        ),
+        Row(
+            "idle-server",
+            [Figure("Memory of an idle server", "bytes", Target(most=1000, absolute=True))],
+            f"The growth of resident memory for {IDLE_SERVERS:,} servers. Erlang reports the memory of its processes.",
+            _idle_servers,
+            {"Erlang": _idle_erlang_servers},
+            rounds=1,
+        ),
+    ]

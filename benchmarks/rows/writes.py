@@ -1,0 +1,144 @@
+"""Writes of a `Durable`, beside the `UPDATE` that each replaces."""
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import asyncpg
+
+import quorate
+from benchmarks.harness import Figure, Round, Row, Target
+from benchmarks.peers import postgres
+from benchmarks.site import Site, Voters, Worker, spread
+from benchmarks.worker import LIMIT_S, Host, for_each, rate
+
+ENTITIES = 64
+TABLE = f"""
+    CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
+    INSERT INTO accounts SELECT generate_series(0, {ENTITIES - 1}), 0
+"""
+UPDATE = "UPDATE accounts SET balance = balance + $2 WHERE id = $1 RETURNING balance"
+
+
+class Account(quorate.Durable, name="account"):
+    def add(self, amount: int) -> int:
+        self.state["balance"] = balance = self.state.get("balance", 0) + amount
+        return int(balance)
+
+
+async def open_accounts(host: Host, first: int, end: int, step: int = 1) -> None:
+    def add(key: int) -> Awaitable[int]:
+        return host.node.entity(Account, key).within(LIMIT_S).call(Account.add, 0)
+
+    await for_each(add, range(first, end, step), ENTITIES)
+
+
+async def write(
+    host: Host, own: list[int], clients: int, seconds: float, entities: int = ENTITIES, keyed: bool = False
+) -> float:
+    """Run the clients with the numbers `own`. Each goes round its share of the entities."""
+    entity, keys = host.node.entity, host.kept.setdefault("keys", itertools.count())
+
+    def add(share: Iterator[int]) -> Awaitable[int]:
+        ref = entity(Account, next(share))
+        return (ref.once(next(keys)) if keyed else ref).call(Account.add, 1)
+
+    return await rate([partial(add, itertools.cycle(range(one, entities, clients))) for one in own], seconds)
+
+
+async def update(host: Host, url: str, own: list[int], clients: int, seconds: float) -> float:
+    if not host.kept:
+        host.kept["statements"] = [await (await asyncpg.connect(url)).prepare(UPDATE) for _ in own]
+
+    def add(statement: Any, share: Iterator[int]) -> Any:
+        return statement.fetchval(next(share), 1)
+
+    shares = [itertools.cycle(range(one, ENTITIES, clients)) for one in own]
+    return await rate(
+        [partial(add, *pair) for pair in zip(host.kept["statements"], shares, strict=True)], seconds
+    )
+
+
+def writers(
+    site: Site, nodes: Sequence[Worker], clients: int, entities: int = ENTITIES, keyed: bool = False
+) -> Round:
+    async def total() -> float:
+        work = [
+            node.run(write, own, clients, site.size.round_s, entities, keyed)
+            for node, own in spread(nodes, clients)
+        ]
+        return sum(await asyncio.gather(*work))
+
+    return total
+
+
+async def _accounts(site: Site, states: str | None = None) -> list[Worker]:
+    nodes = await Voters(site, [Account], states=states).start()
+    await nodes[0].run(open_accounts, 0, ENTITIES)
+    return nodes
+
+
+async def _durable(site: Site, clients: int, keyed: bool = False) -> Round:
+    return writers(site, await site.shared(_accounts), clients, keyed=keyed)
+
+
+async def _durable_in_postgres(site: Site, clients: int) -> Round:
+    return writers(site, await _accounts(site, await site.shared(postgres.start)), clients)
+
+
+async def _updates(site: Site, clients: int) -> Round:
+    url = await site.shared(postgres.start)
+    await postgres.execute(url, TABLE)
+    shares = spread([await site.worker() for _ in range(min(3, clients))], clients)
+
+    async def total() -> float:
+        work = [one.run(update, url, own, clients, site.size.round_s) for one, own in shares]
+        return sum(await asyncio.gather(*work))
+
+    return total
+
+
+def rows() -> list[Row]:
+    peer = "one `UPDATE` each"
+    return [
+        Row(
+            "durable",
+            [Figure("`Durable` writes, 64 clients", "/s", Target(least=1.5))],
+            "Three voters. The clients are tasks on those nodes, a third on each, and each adds to an entity of its own by "
+            "`node.entity(...).call`. Entities are placed by their keys, so about two calls in three go to another node. The peer's "
+            "clients are tasks in three processes with uvloop and asyncpg. Each has its own row, its own connection and a prepared "
+            "`UPDATE ... RETURNING`, without `BEGIN` or a pool. PostgreSQL is one server that syncs each commit, without a standby.",
+            partial(_durable, clients=64),
+            {peer: partial(_updates, clients=64)},
+        ),
+        Row(
+            "durable-postgres",
+            [Figure("`Durable` writes, 64 clients, states in PostgreSQL", "/s", Target(least=1.5))],
+            'As `durable`, with `states="postgresql://..."` on the same server as the peer.',
+            partial(_durable_in_postgres, clients=64),
+            {peer: partial(_updates, clients=64)},
+        ),
+        Row(
+            "durable-one",
+            [Figure("`Durable` writes, 1 client", "/s", Target(least=0.5))],
+            "As `durable`. The client runs on a follower, and goes round the 64 entities or rows.",
+            partial(_durable, clients=1),
+            {peer: partial(_updates, clients=1)},
+        ),
+        Row(
+            "durable-one-postgres",
+            [Figure("`Durable` writes, 1 client, states in PostgreSQL", "/s", Target(least=0.5))],
+            "As `durable-one`, with the states of `durable-postgres`.",
+            partial(_durable_in_postgres, clients=1),
+            {peer: partial(_updates, clients=1)},
+        ),
+        Row(
+            "keyed",
+            [Figure("`Durable` writes with a key, 1 client", "/s")],
+            "As `durable-one`, through `ref.once(key)` with a new key for each call.",
+            partial(_durable, clients=1, keyed=True),
+            {"without a key": partial(_durable, clients=1)},
+        ),
+    ]

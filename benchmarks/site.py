@@ -1,0 +1,204 @@
+"""The processes and folders of one row. They are all removed when the row ends."""
+
+import asyncio
+import json
+import os
+import shutil
+import socket
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+import psutil
+
+import quorate
+
+from . import worker
+from .worker import Host
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+HERE = Path(__file__).resolve().parent
+CHECKOUT = Path(quorate.__file__).resolve().parents[1]
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    rounds: int = 5
+    round_s: float = 0.4
+    divisor: int = 1  # of the numbers of names, entities and the like
+
+    def of(self, count: int) -> int:
+        return max(2, count // self.divisor)
+
+
+TINY = Size(rounds=1, round_s=0.05, divisor=1000)
+
+
+class NotInstalled(Exception):
+    def __init__(self, program: str) -> None:
+        super().__init__(f"{program} is not installed")
+        self.program = program
+
+
+def need(program: str) -> None:
+    if shutil.which(program) is None:
+        raise NotInstalled(program)
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [int(each.getsockname()[1]) for each in sockets]
+
+
+class Child:
+    """A process that answers each line on its standard input with a line of JSON."""
+
+    def __init__(self, process: Process, log: Path) -> None:
+        self.process = process
+        self._log = log
+
+    async def ask(self, *words: object) -> Any:
+        assert self.process.stdin is not None
+        assert self.process.stdout is not None
+        self.process.stdin.write(" ".join(map(str, words)).encode() + b"\n")
+        line = await self.process.stdout.readline()
+        try:
+            return json.loads(line)
+        except ValueError:
+            raise self.failure(f"answered {words[0]} with {line!r}") from None
+
+    def failure(self, what: str) -> RuntimeError:
+        return RuntimeError(
+            f"process {self.process.pid} {what}. Its log ends:\n{self._log.read_text()[-3000:]}"
+        )
+
+    async def end(self) -> None:
+        """Kill the process, and those that it has started."""
+        if self.process.returncode is None:
+            with suppress(psutil.NoSuchProcess):
+                root = psutil.Process(self.process.pid)
+                for process in (root, *root.children(recursive=True)):
+                    process.kill()
+        await self.process.wait()
+
+
+class Worker(Child):
+    """A child that runs `worker.py`. `name` is that of its node, if it has one."""
+
+    name = ""
+
+    async def run(
+        self, work: Callable[Concatenate[Host, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run a module's function in the child. Arguments and the result travel as JSON."""
+        result: T = await self.ask(_path(work), json.dumps([args, kwargs]))
+        return result
+
+
+class Site:
+    """Starts processes. Its workers import Quorate from `checkout`."""
+
+    def __init__(self, size: Size, checkout: Path = CHECKOUT) -> None:
+        self.size = size
+        self.stack = AsyncExitStack()
+        self._checkout = checkout.resolve()
+        self._shared: dict[object, Any] = {}
+        self._workers: list[Worker] = []
+        self._turns_ms: list[float | None] = []
+
+    async def __aenter__(self) -> Self:
+        self._imports = self.folder()  # comes before the checkout, which has benchmarks of its own
+        (self._imports / HERE.name).symlink_to(HERE)
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self.stack.aclose()
+
+    def folder(self) -> Path:
+        return Path(self.stack.enter_context(TemporaryDirectory(prefix="quorate-bench-")))
+
+    async def shared(self, start: Callable[["Site"], Awaitable[T]]) -> T:
+        """Return what `start` starts. The systems of a row get the same one."""
+        if start not in self._shared:
+            self._shared[start] = await start(self)
+        started: T = self._shared[start]
+        return started
+
+    async def start(self, *command: object, **options: Any) -> Child:
+        child = Child(*await self._spawn(command, options))
+        self.stack.push_async_callback(child.end)
+        return child
+
+    async def worker(self) -> Worker:
+        environment = {**os.environ, "PYTHONPATH": f"{self._imports}{os.pathsep}{self._checkout}"}
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        command = (sys.executable, "-P", "-c", f"import {worker.__name__} as worker; worker.main()")
+        child = Worker(*await self._spawn(command, {"env": environment}))
+        self.stack.push_async_callback(child.end)
+        self._workers.append(child)
+        return child
+
+    async def node(self, exports: Sequence[Any] = (), name: str = "", **options: Any) -> Worker:
+        """Start a worker with a node, and wait until that is ready. `options` are arguments of `Node`."""
+        child = await self.worker()
+        child.name = name or f"node@127.0.0.1:{free_ports(1)[0]}"
+        await child.run(worker.open_node, child.name, [_path(one) for one in exports], options)
+        return child
+
+    async def retire(self, child: Worker) -> None:
+        """Note the longest turn of a worker that is about to end."""
+        self._workers.remove(child)
+        self._turns_ms.append(await child.run(worker.longest_turn_ms))
+
+    async def finish(self) -> float | None:
+        """Return the longest turn of any node in milliseconds, or `None` if there was no node."""
+        while self._workers:
+            await self.retire(self._workers[0])
+        return max((turn_ms for turn_ms in self._turns_ms if turn_ms is not None), default=None)
+
+    async def _spawn(self, command: Sequence[object], options: dict[str, Any]) -> tuple[Process, Path]:
+        log = self.folder() / "log"
+        with log.open("wb") as errors:
+            process = await asyncio.create_subprocess_exec(
+                *map(str, command), stdin=PIPE, stdout=PIPE, stderr=errors, **options
+            )
+        return process, log
+
+
+class Voters:
+    """Three voters with their logs on disk, and the default settings unless `options` say otherwise."""
+
+    def __init__(self, site: Site, exports: Sequence[Any] = (), **options: Any) -> None:
+        self.names = [f"{app}@127.0.0.1:{port}" for app, port in zip("abc", free_ports(3), strict=True)]
+        self._site, self._exports, self._options = site, exports, options
+        self._folder = site.folder()
+        self._nodes: dict[str, Worker] = {}
+
+    async def start(self) -> list[Worker]:
+        """Start the voters that do not run. Returns all three, the leader last."""
+        await asyncio.gather(*map(self._start, self.names))
+        leaders = [await node.run(worker.leader, len(self.names)) for node in self._nodes.values()]
+        return sorted(self._nodes.values(), key=lambda node: (node.name == leaders[-1], node.name))
+
+    async def _start(self, name: str) -> None:
+        if name not in self._nodes or self._nodes[name].process.returncode is not None:
+            self._nodes[name] = await self._site.node(
+                self._exports, name, voters=self.names, data_dir=str(self._folder / name[0]), **self._options
+            )
+
+
+def spread(workers: Sequence[Worker], clients: int) -> list[tuple[Worker, list[int]]]:
+    """Deal the numbers of the clients out to the workers. A single client goes to the first worker."""
+    return [(one, list(range(first, clients, len(workers)))) for first, one in enumerate(workers[:clients])]
+
+
+def _path(named: Any) -> str:
+    return f"{named.__module__}:{named.__qualname__}"

@@ -1,0 +1,122 @@
+"""The harness of the benchmarks, with rows that return given values. The real rows run at their tiny size."""
+
+import asyncio
+import re
+import subprocess
+import sys
+import time
+
+import pytest
+
+from benchmarks import report
+from benchmarks.__main__ import GROUPS, chosen, run
+from benchmarks.harness import Figure, Row, Target, measure
+from benchmarks.site import CHECKOUT, TINY, Size, need
+from benchmarks.worker import TurnMeter
+
+
+def returning(*values, log=None):
+    async def setup(site):
+        left = iter(values)
+
+        async def one_round():
+            value = next(left)
+            if log is not None:
+                log.append(value)
+            return value
+
+        return one_round
+
+    return setup
+
+
+async def not_installed(site):
+    need("no-such-program")
+
+
+def measured(row, size=TINY, absent=None):
+    return asyncio.run(measure(row, size, None, set() if absent is None else absent))
+
+
+def test_systems_take_turns_and_the_warm_up_does_not_count():
+    log = []
+    figure = Figure("Writes", "/s", Target(least=1.5))
+    row = Row("row", [figure], "", returning(1, 30, 50, log=log), {"peer": returning(2, 10, 30, log=log)})
+
+    (result,) = measured(row, Size(rounds=2))
+
+    assert log == [1, 2, 30, 10, 50, 30]
+    assert report.line(result) == "row: Writes\n    40/s (30 to 50) | peer 20/s | ratio 2 | target ≥ 1.5, met"
+
+
+def test_a_target_has_no_verdict_if_its_peer_is_not_installed():
+    figure, absent = Figure("Call", "µs", Target(most=1)), set()
+    row = Row("row", [figure], "", returning(3), {"peer": not_installed, "floor": returning(1)}, rounds=1)
+
+    (result,) = measured(row, absent=absent)
+
+    assert (result.ratio, result.met, absent) == (None, None, {"no-such-program"})
+
+
+def test_a_failed_row_is_reported_and_the_next_one_is_measured(capsys):
+    async def failing(site):
+        await (await site.start(sys.executable, "-c", "exit('out of luck')")).ask("anything")
+
+    figures = [Figure("Memory", "MB", Target(most=2, absolute=True))]
+    rows = [Row("first", figures, "", failing), Row("second", figures, "", returning(3), rounds=1)]
+
+    assert asyncio.run(run(rows, TINY, None, set())) is None
+    out, err = capsys.readouterr()
+    assert "out of luck" in err
+    assert out.endswith("Targets missed: second\nFailed: first\n")
+
+
+def test_the_evidence_page_gets_each_figure_and_each_method_once(tmp_path):
+    page = tmp_path / "evidence.md"
+    page.write_text(report.PAGE.read_text())
+    figures = [Figure("Speed", "/s"), Figure("Memory", "MB")]
+
+    results = measured(Row("row", figures, "Its method.", returning([1234, 56]), rounds=1))
+    report.write(report.tables(results, "The machine."), page)
+
+    text = page.read_text()
+    assert [text.count(part) for part in ("| Speed | 1,200/s |", "| Memory | 56 MB |", "Its method.")] == [
+        1,
+        1,
+        1,
+    ]
+    assert report.GENERATED.sub("", text) == report.GENERATED.sub("", report.PAGE.read_text())
+
+
+def test_the_meter_sees_a_long_turn():
+    async def main():
+        meter, began = TurnMeter(), time.thread_time()
+        while time.thread_time() < began + 0.03:
+            pass
+        while meter.longest_s < 0.001:  # noqa: ASYNC110 -- until its next timer
+            await asyncio.sleep(0)
+        return meter.longest_s
+
+    assert asyncio.run(main()) >= 0.03
+
+
+def test_names_are_unique_and_methods_refer_to_rows_that_exist():
+    rows = [row for rows in GROUPS.values() for row in rows()]
+    names = [row.name for row in rows]
+
+    assert len({*names, *GROUPS}) == len(names) + len(GROUPS)
+    assert {name for row in rows for name in re.findall(r"\b[Aa]s (?:in )?`([\w-]+)`", row.method)} <= set(
+        names
+    )
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
+@pytest.mark.parametrize("group", GROUPS)
+def test_every_row_runs_at_its_tiny_size(group):
+    command = [sys.executable, "-m", "benchmarks", "--tiny", group]
+
+    out = subprocess.run(command, cwd=CHECKOUT, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    assert set(re.findall(r"^([a-z-]+): ", out, re.MULTILINE)) == {row.name for row in chosen([group])}
