@@ -16,6 +16,7 @@ import pytest
 import typer
 
 import quorate
+from benchmarks.__main__ import COUNTS, GROUPS, chosen
 from quorate.cli.app import app
 from website.__main__ import listed_names
 
@@ -77,10 +78,8 @@ def test_every_target_of_make_and_every_benchmark_exists(page: Path) -> None:
     text = page.read_text()
     targets = re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
     assert set(re.findall(r"(?:`|^    )make ([a-z]+)", text, re.MULTILINE)) <= set(targets)
-    benchmarks = re.findall(
-        r'^    "([a-z-]+)": ', (ROOT / "benchmarks/__main__.py").read_text(), re.MULTILINE
-    )
-    assert set(" ".join(re.findall(r"`python -m benchmarks ([a-z -]+)`", text)).split()) <= set(benchmarks)
+    names = " ".join(re.findall(r"`python -m benchmarks((?: [a-z][a-z-]*)+)", text)).split()
+    assert set(names) <= {COUNTS, *GROUPS, *(row.name for row in chosen(list(GROUPS)))}
 
 
 @each_page

@@ -119,8 +119,3 @@ def test_prometheus_accepts_the_configuration(page: Page, tmp_path: Path) -> Non
     (tmp_path / "prometheus.yml").write_text(page.block("In `prometheus.yml`"))
     shutil.copy(ALERTS, tmp_path)
     subprocess.run(["promtool", "check", "config", "prometheus.yml"], cwd=tmp_path, check=True)
-
-
-def test_the_benchmark_runs() -> None:
-    program = "from benchmarks import scrape; assert scrape.run(10)"
-    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)

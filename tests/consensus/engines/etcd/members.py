@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 from typing import Self
 
-from benchmarks.etcd import free_ports
+from benchmarks.site import free_ports
 
 
 class Members:

@@ -13,7 +13,7 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from benchmarks.etcd import free_ports
+from benchmarks.site import free_ports
 from quorate import Name, Node, QuorateError
 from quorate.consensus.engines.sql.port import (
     NO_SNAPSHOT,
