@@ -193,14 +193,15 @@ class Freshness:
     """
 
     def __init__(self) -> None:
-        self._as_of = float("-inf")
+        self.as_of = float("-inf")
+        """The applied state has everything that had been acknowledged at this moment."""
         self._applied_index = 0
         self._waiting: list[tuple[int, float]] = []  # confirmed but not applied yet; both parts increase
 
     def confirmed(self, sent_at: float, index: int) -> None:
         """A read or keepalive sent at `sent_at` was confirmed with `index`."""
         if index <= self._applied_index:
-            self._as_of = max(self._as_of, sent_at)
+            self.as_of = max(self.as_of, sent_at)
             return
         if any(known <= index and sent >= sent_at for known, sent in self._waiting):
             return
@@ -212,8 +213,8 @@ class Freshness:
         """This node has applied everything up to `index`."""
         self._applied_index = max(self._applied_index, index)
         while self._waiting and self._waiting[0][0] <= self._applied_index:
-            self._as_of = max(self._as_of, self._waiting.pop(0)[1])
+            self.as_of = max(self.as_of, self._waiting.pop(0)[1])
 
     def age_s(self, now: float) -> float:
         """How many seconds the applied state can be out of date at most; inf if it was never confirmed."""
-        return now - self._as_of if now > self._as_of else 0.0
+        return now - self.as_of if now > self.as_of else 0.0

@@ -162,7 +162,7 @@ class StoreMachine:
         return len(self._keys)
 
     def get(self, key: bytes) -> KeyValue | None:
-        return self._keys.get(key)
+        return self._keys.get(key) if self.sweeping else self._keys.stored(key)
 
     def range(self, prefix: bytes) -> list[KeyValue]:
         """All keys with a prefix, sorted by key."""

@@ -100,6 +100,8 @@ class StoreClient(ABC):
             self._no_answer,
         )
         self._revision = machine.revision  # watches have heard of everything up to it
+        self._settled_index = machine.applied_index  # and of all entries up to it
+        self._awaited_index = 0  # the highest one that the leader has confirmed to a read or a keepalive
         self._keeper = SessionKeeper(
             holder=holder,
             timing=timing,
@@ -210,7 +212,7 @@ class StoreClient(ABC):
         return self._freshness.age_s(self._clock.monotonic())
 
     def peek(self, key: bytes) -> Cached[KeyValue | None]:
-        found = self._machine.get(key), self._freshness.age_s(self._clock.monotonic())
+        found = self._machine.get(key), max(0.0, self._clock.monotonic() - self._freshness.as_of)
         return tuple.__new__(Cached, found)  # twice as fast as `Cached(...)`
 
     def peek_range(self, prefix: bytes) -> Cached[list[KeyValue]]:
@@ -324,13 +326,18 @@ class StoreClient(ABC):
 
     def _caught_up(self) -> None:
         """This state is applied and all watches were notified, so callers that wait for it may continue."""
-        machine = self._machine
+        machine, awaited = self._machine, self._settled_index < self._awaited_index
         if machine.sweeping:
-            index = machine.settled_index
+            self._settled_index = machine.settled_index
         else:
-            index, self._revision = machine.applied_index, machine.revision
-        self._freshness.applied(index)
-        self._barriers.applied(index)
+            self._settled_index, self._revision = machine.applied_index, machine.revision
+        if awaited:
+            self._tell_readers()
+
+    def _tell_readers(self) -> None:
+        """Needed only when the leader confirms an index, and from then on until that is applied."""
+        self._freshness.applied(self._settled_index)
+        self._barriers.applied(self._settled_index)
 
     # Requests to the leader
 
@@ -352,6 +359,8 @@ class StoreClient(ABC):
             self._writes.refused(peer, answer)
             self._barriers.refused(answer)
         elif isinstance(answer, Confirmed):
+            self._awaited_index = max(self._awaited_index, answer.index)
+            self._tell_readers()
             self._barriers.answered(answer)
             sent_at = self._keeper.confirmed(answer.id)
             if sent_at is not None:

@@ -310,7 +310,9 @@ class MemberStore(StoreClient):
         incoming = self._incoming
         snapshot, offset = (0, 0) if incoming is None else (incoming.meta.index, incoming.size_bytes)
         self._asked_offset = offset
-        request = Follow(self._leader_client.new_id(), self._index, snapshot, offset, greet)
+        request = Follow(
+            0, self._index, snapshot, offset, greet
+        )  # no id: a response says which entries it has
         if self._send_message(self._source, request):
             self._asked_at = self._clock.monotonic()
             self._greeted = True
