@@ -120,7 +120,7 @@ class Stores:
         try:
             async with timeout(self.clock, ATTEMPT_S):
                 results = list(zip(owners, await save_all(writes) if writes else (), strict=True))
-        except BaseException as error:
+        except (Exception, asyncio.CancelledError) as error:
             for owner, write in zip(owners, writes, strict=True):
                 owner.batch_failed(write, error)
             if not isinstance(error, Exception):
