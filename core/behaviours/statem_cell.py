@@ -20,6 +20,7 @@ from quorate.core.runtime.ports import Timer
 from quorate.core.scheduling.call_context import current_call_chain
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
 from quorate.core.scheduling.task_driver import Steps, awaiting
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.invocation import ServerCallbacks, is_signature_error, no_such_method
 from quorate.core.servers.replies import LATER, for_the_caller
@@ -141,7 +142,7 @@ class StatemCell(ServerCell):
             return item if event is None else event
         return item
 
-    def _pump(self) -> Steps | None:
+    def _pump(self) -> Steps | Withheld | None:
         while self._budget > 0:
             if self.state != ALIVE:
                 return self._run_terminate() if self.state == EXITING else None
@@ -167,8 +168,7 @@ class StatemCell(ServerCell):
         if steps is None:
             self.become_idle()
         else:
-            self.driver = self.kernel.task_cache.of(self)
-            self.driver.begin(steps)
+            self._drive(steps)
         if scheduler.monitor.tick != tick:
             scheduler.ticked(self, tick)
         return pending

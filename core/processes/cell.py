@@ -20,6 +20,7 @@ from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger, Subject, SubjectLogger
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.task_driver import TaskDriver
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.values.pid import KILL, KILLED, SHUTDOWN, Down, ExitSignal, MonitorRef, Pid
 from quorate.core.values.text import safe_repr
 
@@ -148,7 +149,7 @@ class Cell:
         self.monitors: dict[MonitorRef, Pid] | None = None
         self.aliases: set[int] | None = None
         self.gate: Gate | None = None
-        self.driver: TaskDriver | None = None
+        self.driver: TaskDriver | Withheld | None = None
         self.deadline: Timer | None = None
 
     # -- overridden by subclasses --------------------------------------------------------------------------

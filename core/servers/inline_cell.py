@@ -16,7 +16,8 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext, current_call_chain
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
-from quorate.core.scheduling.task_driver import Steps, went_on
+from quorate.core.scheduling.task_driver import Steps, TaskDriver, went_on
+from quorate.core.scheduling.withheld import Withheld
 
 from .channel import Outlet
 from .optional_state import OptionalState
@@ -64,6 +65,8 @@ class InlineServerCell(ServerCell):
                     self.kernel.scheduler.ticked(self, tick, f"in {name}")
                 if type(result) is CoroutineType:
                     return self._step_inline(name, args, kwargs, result)
+                if type(result) is Withheld:
+                    return self._withheld_inline(result, name, args, kwargs)
                 if self._current is not _INLINE or result is LATER:
                     return self._answered_inline(result, name, args, kwargs)
                 self._current = NOTHING
@@ -133,8 +136,7 @@ class InlineServerCell(ServerCell):
             if steps is None:
                 self.become_idle()
             else:
-                self.driver = self.kernel.task_cache.of(self)
-                self.driver.begin(steps)
+                self._drive(steps)
         except BaseException as error:  # noqa: BLE001 -- as in a turn of the run queue
             scheduler.turn_failed(self, error)
         if scheduler.monitor.tick != tick:
@@ -223,10 +225,18 @@ class InlineServerCell(ServerCell):
         self, handling: CallContext, steps: Steps, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Any:
         """`_step_inline` when inline calls are nested too deeply: the server's task takes the first step."""
-        assert self.driver is not None
+        assert isinstance(self.driver, TaskDriver)
         self.driver.begin_later(handling, steps)
         request = self._inline_request(name, args, kwargs)
         request.chain = handling.chain[:-1]
+        return request.caller
+
+    def _withheld_inline(
+        self, result: Withheld, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Any:
+        request = self._inline_request(name, args, kwargs)
+        request.chain = current_call_chain()
+        self._drive(result)
         return request.caller
 
     def _answered_inline(

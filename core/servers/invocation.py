@@ -15,7 +15,9 @@ from quorate.core.errors import CallError, NotCallable
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.status import ServerStatus
+from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.tracing import Handling
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.values.pid import Down, ExitSignal
 
 from .replies import CallerError
@@ -119,6 +121,8 @@ def invoke_traced(
     except BaseException as error:
         handling.end(_failure(error))
         raise
+    if type(result) is Withheld:
+        result = awaiting(result)
     if type(result) is not CoroutineType:
         handling.end(None)
         return result

@@ -24,6 +24,7 @@ from quorate.core.runtime.timers import timeout
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.task_driver import Steps, awaiting
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.values.pid import Down, Exit, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
 log = SafeLogger("quorate.process")
 
+UNFINISHED = (CoroutineType, Withheld)  # results of a `def` method with which its message goes on
 _TERMINATE = object()  # in place of the current message while `terminate` runs
 
 
@@ -107,9 +109,17 @@ class ServerCell(Cell):
         if steps is None:
             self.become_idle()
         else:
+            self._drive(steps)
+        return budget - self._budget
+
+    def _drive(self, steps: Steps | Withheld) -> None:
+        """Go on with a message that has to wait."""
+        if isinstance(steps, Withheld):
+            self.driver = steps
+            steps.begin(self, self.kernel.scheduler)
+        else:
             self.driver = self.kernel.task_cache.of(self)
             self.driver.begin(steps)
-        return budget - self._budget
 
     def become_idle(self) -> None:
         """Only reentrant calls may be in progress now. Request another turn if there is work."""
@@ -176,7 +186,7 @@ class ServerCell(Cell):
             self.optional.timed_out.clear()
         return item
 
-    def _pump(self) -> Steps | None:
+    def _pump(self) -> Steps | Withheld | None:
         """Handle messages within the budget. If one has to be awaited, return its coroutine."""
         while self._budget > 0:
             if self.state != ALIVE:
@@ -317,7 +327,7 @@ class ServerCell(Cell):
 
     # -- one message ---------------------------------------------------------------------------------------
 
-    def _begin(self, item: Any) -> Steps | None:
+    def _begin(self, item: Any) -> Steps | Withheld | None:
         """Start to handle a message. Returns its coroutine if it has to be awaited."""
         self._current = item
         if self.control is not None:
@@ -330,7 +340,7 @@ class ServerCell(Cell):
             return None
         return self._began(item, result)
 
-    def _begin_plain(self, request: Request, method: Callable[..., Any]) -> Steps | None:
+    def _begin_plain(self, request: Request, method: Callable[..., Any]) -> Steps | Withheld | None:
         """`_begin` for the most frequent message: an untraced call or cast of a `def` method, which usually ends here."""
         self._current = request
         try:
@@ -338,7 +348,7 @@ class ServerCell(Cell):
         except BaseException as error:  # noqa: BLE001 -- as in `_begin`
             self._failed(error, frames=1)
             return None
-        if self.optional is not None or result is LATER or type(result) is CoroutineType:
+        if self.optional is not None or result is LATER or type(result) in UNFINISHED:
             return self._began(request, result)
         self._current = NOTHING
         if request.caller is not None:
@@ -348,9 +358,13 @@ class ServerCell(Cell):
                 self._react(request, error)
         return None
 
-    def _began(self, item: Any, result: Any) -> Steps | None:
+    def _began(self, item: Any, result: Any) -> Steps | Withheld | None:
         """A handler has returned `result`: the message is done, unless that has to be awaited."""
-        if type(result) is not CoroutineType:
+        if type(result) is Withheld:
+            if self.driver is None:
+                return result
+            result = awaiting(result)  # the task of the last message goes on with this one
+        elif type(result) is not CoroutineType:
             if type(item) is Request or not isawaitable(result):
                 self._succeeded(result)
                 return None
@@ -504,7 +518,9 @@ class ServerCell(Cell):
     def _following(self) -> Steps | None:
         """The next coroutine for the same task. `terminate` gets a new task, which is not cancelled."""
         clean = self.driver is not None and self.driver.is_clean()
-        return self._pump() if clean and self.state == ALIVE else None
+        following = self._pump() if clean and self.state == ALIVE else None
+        assert not isinstance(following, Withheld)
+        return following
 
     # -- exit ----------------------------------------------------------------------------------------------
 
