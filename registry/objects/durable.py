@@ -7,7 +7,7 @@ from asyncio import Future
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial, wraps
-from inspect import isasyncgenfunction, isawaitable
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction
 from types import CoroutineType
 from typing import Any, ClassVar, TypeVar
 
@@ -19,6 +19,7 @@ from quorate.core import (
     call_method,
     current_log,
 )
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.generators import Producer
 from quorate.core.servers.replies import expected_in
 from quorate.registry.errors import ClaimLost
@@ -33,6 +34,7 @@ from .stored_state import CURRENT_MESSAGE, SAVE_S, Message, StoredState, without
 from .versions import Versioned, require_readable, unmarked
 
 F = TypeVar("F", bound=Callable[..., Any])
+Told = tuple[type[Exception], ...]  # what a method raises for its caller
 
 
 def yields_unsaved(method: F) -> F:
@@ -252,14 +254,70 @@ def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
     told = getattr(method, "_quorate_raises", ())
     beside = hasattr(method, "_quorate_reentrant") and hasattr(method, "_quorate_streams")
 
-    @wraps(method)
     async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
         save = server._quorate_saved_beside if beside else None
         if server._quorate_kept is not None:
             server._quorate_kept.begins()
         return await _saved(server.state, _run(method, server, args, kwargs), told, Message(beside), save)
 
-    return saving
+    def saving_plainly(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
+        """A `def` method needs no task. Only its reply waits."""
+        if server._quorate_kept is not None and server._quorate_kept.follows():
+            return saving(server, *args, **kwargs)  # only a task knows its callers
+        state = server.state
+        CURRENT_MESSAGE.set(message := Message(brief=True))
+        try:
+            result = call_method(method, server, args, kwargs)
+            if type(result) is CoroutineType:
+                message.brief, message.stalled = False, True
+                return _saved(state, _rest(state, message, result), told, message)
+            result = without_views(result)
+        except BaseException as error:
+            state._end(message, completed=(replies := _is_reply(error, told)))
+            if not replies:
+                raise
+            state._write()
+            return _saved(state, _raise(error), told, message)
+        state._end(message, completed=True)
+        state._write()
+        if state._saving is None:
+            if (failure := state._error or state._failure) is not None:
+                raise _unsaved(failure, told)
+            return result
+        reply = Withheld(result)
+        state._when_written(partial(_release, reply, told) if told else reply.release)
+        return reply
+
+    return wraps(method)(saving if iscoroutinefunction(method) else saving_plainly)
+
+
+def _release(reply: Withheld, told: Told, error: Exception | None) -> None:
+    reply.release(None if error is None else _unsaved(error, told))
+
+
+def _unsaved(error: Exception, told: Told) -> BaseException:
+    """The process cannot go on, because its state is not that of the store. So the error must not count as a reply."""
+    if not isinstance(error, told):
+        return error
+    unsaved = Unsaved(error)
+    unsaved.__cause__ = error
+    return unsaved
+
+
+def _is_reply(error: BaseException, told: Told) -> bool:
+    return isinstance(error, CallRejected | Exit) or expected_in(error, told) is not None
+
+
+async def _raise(error: BaseException) -> None:
+    raise error
+
+
+async def _rest(state: StoredState, message: Message, steps: Awaitable[Any]) -> Any:
+    """Go on with a message whose `def` method has returned a coroutine."""
+    message.stalled = False
+    if message in state._changing:
+        state._save_later()
+    return without_views(await steps)
 
 
 def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -302,7 +360,7 @@ async def _run(method: Callable[..., Any], server: Durable, args: Any, kwargs: A
 async def _saved(
     state: StoredState,
     work: Awaitable[Any],
-    told: tuple[type[Exception], ...] = (),
+    told: Told = (),
     message: Message | None = None,
     save: Callable[[], Awaitable[None]] | None = None,
 ) -> Any:
@@ -312,12 +370,12 @@ async def _saved(
     try:
         return await work
     except BaseException as error:
-        replies = isinstance(error, CallRejected | Exit) or expected_in(error, told) is not None
+        replies = _is_reply(error, told)
         raise
     finally:
         state._end(message, completed=replies)
         try:
             if replies:
                 await (save or state._saved)()
-        except told as error:  # the process cannot go on, because its state is not that of the store
-            raise Unsaved(error) from error
+        except told as error:
+            raise _unsaved(error, told) from error

@@ -68,6 +68,10 @@ class KeptReplies:
         finally:
             del self._calling[sign]
 
+    def follows(self) -> bool:
+        """Whether `begins` needs the chain of the call."""
+        return bool(self._calling)
+
     def begins(self) -> None:
         """A message begins. If a call with a key waits for it, its changes count as those of that call too."""
         for pid in current_call_chain() if self._calling else ():

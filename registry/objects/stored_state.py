@@ -33,6 +33,7 @@ class Message:
 
     endless: bool = False  # a `@reentrant` stream: other changes cannot wait for its end
     brief: bool = False  # it awaits nothing, so no timer can fire before its end
+    stalled: bool = False  # its `def` method has returned a coroutine, which has not begun, and may never
     over: bool = False
     before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
 
@@ -463,6 +464,8 @@ class StoredState:
         for message in list(self._changing):
             if message.before_write is not None:
                 message.before_write()
+            if message.stalled:
+                self._abandon()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -309,7 +309,14 @@ MUTANTS = (
         "objects/durable.py",
         "                await (save or state._saved)()\n        except told",
         "                state._write()\n        except told",
-        first="states/test_durable.py::test_no_reply_leaves_before_the_store_has_the_state",
+        first="states/test_batches.py::test_a_reply_waits_for_its_batch_and_so_does_the_next_message",
+    ),
+    Mutant(
+        "the reply of a def method before the state is saved",
+        "objects/durable.py",
+        "        if state._saving is None:\n",
+        "        if state._saving is not message:\n",
+        first="states/test_batches.py::test_a_reply_waits_for_its_batch_and_so_does_the_next_message",
     ),
     Mutant(
         "the changes of a crashed message saved",

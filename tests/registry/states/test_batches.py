@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Sequence
+from types import NoneType
 from typing import Any
 
 import pytest
 
-from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, reentrant
+from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, raises, reentrant
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
 
@@ -21,6 +22,18 @@ class Counter(Durable):
     def put_much(self) -> None:
         for number in range(5):
             self.state[f"large {number}"] = bytes(900_000)
+
+    async def put_async(self, **values: Any) -> None:
+        self.put(**values)
+
+    def put_wrapped(self, **values: Any) -> Any:
+        self.put(**values)
+        return asyncio.sleep(0.1)
+
+    @raises(KeyError)
+    def put_and_refuse(self, **values: Any) -> None:
+        self.put(**values)
+        raise KeyError
 
     @reentrant
     async def put_beside(self, **values: Any) -> None:
@@ -145,19 +158,21 @@ def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state() -> None:
     simulate(main)
 
 
-def test_a_reply_waits_for_its_batch_and_so_does_the_next_message() -> None:
+@pytest.mark.parametrize("put", [Counter.put, Counter.put_async, Counter.put_wrapped, Counter.put_and_refuse])
+def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> None:
     async def main() -> None:
         async with cluster(Counter, states=(database := Batching())) as sim:
             ref = (await sim.node("n1").singleton(Name(Counter, "x"))).within(30)
             await ref.call(Counter.put, n=1)
             database.down = True
-            calls = [
-                asyncio.ensure_future(call) for call in (ref.call(Counter.put, n=2), ref.call(Counter.read))
-            ]
+            calls = [asyncio.ensure_future(call) for call in (ref.call(put, n=2), ref.call(Counter.read))]
             await sim.run_for(2)
             assert not any(call.done() for call in calls)
             database.down = False
-            assert await asyncio.gather(*calls) == [None, {"n": 2}]
+            reply, read = await asyncio.gather(*calls, return_exceptions=True)
+            assert isinstance(reply, KeyError if put is Counter.put_and_refuse else NoneType) and read == {
+                "n": 2
+            }
             await kill_owner(sim)
             assert await ref.call(Counter.read) == {"n": 2}
 
