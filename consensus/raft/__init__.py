@@ -68,7 +68,8 @@ Deviations from the paper and the dissertation
 * A leader that is no longer a voter lets the voter with the longest log campaign immediately.
 * A new group begins with an entry that lists its voters (`bootstrap`), in a term without a leader.
 * A leader sends a new commit index to its followers immediately, in a heartbeat that needs no reply, instead of with
-  the next entries.
+  the next entries. It does not wait for their acknowledgements, since each limits the index to what it has verified.
+* A follower acknowledges all messages that one sync covers with one reply.
 * Leadership transfer: the target's vote requests say that the leader asked for the election. They are exempt from
   stickiness.
 * Clients, sessions and exactly-once semantics (dissertation 6.3) are left to the state machine.

@@ -302,12 +302,18 @@ class Leader:
             self._confirm_reads()  # a single replica is a quorum
             heartbeat = heartbeat or bool(reads.rounds)
         shared: dict[tuple[int, bool], AppendRequest] = {}
+        journal, notice = self._journal, None
         for peer, progress in self.peers.items():
-            if progress.state is not PeerState.SNAPSHOT:
-                self._send_entries(progress, shared)
-            if progress.state is PeerState.SNAPSHOT:
-                self._send_chunks(progress)
-            self._send_heartbeat(progress, heartbeat)
+            replicates = progress.state is PeerState.REPLICATE
+            if not replicates or progress.next_index <= journal.log.last_index or progress.nudge:
+                if progress.state is not PeerState.SNAPSHOT:
+                    self._send_entries(progress, shared)
+                if progress.state is PeerState.SNAPSHOT:
+                    self._send_chunks(progress)
+            if heartbeat:
+                self._send_heartbeat(progress)
+            if progress.commit_sent < journal.commit_index:
+                notice = self._send_commit(progress, notice)
             if self.transfer is not None and self.transfer.target == peer:
                 self._maybe_hand_over(self.transfer, progress)
 
@@ -360,14 +366,26 @@ class Leader:
             progress.offset_sent = offset + max(1, len(data))
             progress.probed(len(data), self.round)
 
-    def _send_heartbeat(self, progress: Progress, due: bool) -> None:
+    def _send_heartbeat(self, progress: Progress) -> None:
         commit_index = min(progress.match_index, self._journal.commit_index)
-        if due:
-            self._journal.send(progress.peer, Heartbeat(self._journal.term, self.round, commit_index))
-        elif progress.commit_sent < commit_index:
-            # No other message tells this follower the commit index now. No reply is needed.
-            self._journal.send(progress.peer, Heartbeat(self._journal.term, 0, commit_index))
+        self._journal.send(progress.peer, Heartbeat(self._journal.term, self.round, commit_index))
         progress.commit_sent = max(progress.commit_sent, commit_index)
+
+    def _send_commit(self, progress: Progress, notice: Heartbeat | None) -> Heartbeat | None:
+        """Tell a follower what is committed, if no other message does. `notice` went to another one; returns the latest.
+
+        Entries that it has not acknowledged count too, so that it can apply them as soon as its own disk has them.
+        """
+        sent_index = (
+            progress.next_index - 1 if progress.state is PeerState.REPLICATE else progress.match_index
+        )
+        commit_index = min(sent_index, self._journal.commit_index)
+        if progress.commit_sent < commit_index:
+            if notice is None or notice.commit_index != commit_index:
+                notice = Heartbeat(self._journal.term, 0, commit_index)
+            self._journal.send(progress.peer, notice)
+            progress.commit_sent = commit_index
+        return notice
 
     def _maybe_hand_over(self, transfer: Transfer, progress: Progress) -> None:
         if not transfer.told and progress.match_index == self._journal.log.last_index:
@@ -378,7 +396,8 @@ class Leader:
 
     def handle_append_reply(self, progress: Progress, message: AppendReply) -> None:
         if message.success:
-            if progress.maybe_match(message.index):
+            news = progress.maybe_match(message.index)
+            if news and (message.index > self._journal.commit_index or self._change is not None):
                 self.maybe_commit()
             known = progress.match_index >= self._journal.log.base_index
             if known and progress.state is not PeerState.REPLICATE:

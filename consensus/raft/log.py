@@ -85,6 +85,8 @@ class Log:
             index = end
         self._data.extend(batch.data[skip:] if skip else batch.data)
         self.last_index = self.base_index + len(self._data)
+        if not skip:
+            self._latest = batch
 
     def truncate(self, first_index: int) -> None:
         """Remove the entries from `first_index` on."""

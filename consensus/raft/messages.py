@@ -97,7 +97,7 @@ class AppendReply:
 class Heartbeat:
     """The leader is alive. `commit_index` is not beyond what this follower has acknowledged.
 
-    A heartbeat of round 0 needs no reply.
+    A heartbeat of round 0 needs no reply. Its `commit_index` may also cover entries that are still on their way.
     """
 
     term: int

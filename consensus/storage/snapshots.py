@@ -36,13 +36,13 @@ class SnapshotFiles:
     """The directory of snapshots.
 
     `indexes` are those of the newest valid one and of the older ones, sorted. `steps` counts completed writes and syncs.
-    `newest_bytes` is the size of the newest one's data.
+    `newest_index` and `newest_bytes` are the index of the newest one and the size of its data, or 0.
     """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.indexes: list[int] = []
-        self.newest_bytes = 0
+        self.newest_index = self.newest_bytes = 0
         self.steps = 0
 
     async def clean(self) -> None:
@@ -63,6 +63,7 @@ class SnapshotFiles:
                 problems.append(problem)
                 continue
             self.indexes = numbers[: at + 1]
+            self.newest_index = self.indexes[-1]
             self.newest_bytes = snapshot.meta.size_bytes
             return snapshot, problems
         return None, problems
@@ -100,6 +101,7 @@ class SnapshotFiles:
         await self._disk.sync_dir(DIRECTORY)
         self.steps += 1
         self.indexes = sorted({*self.indexes, snapshot.meta.index})[-KEPT:]
+        self.newest_index = self.indexes[-1]
         self.newest_bytes = snapshot.meta.size_bytes
         for name in self._disk.list(DIRECTORY):
             index = snapshot_index(name)

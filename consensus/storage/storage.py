@@ -87,7 +87,7 @@ class RaftStorage:
     @property
     def snapshot_index(self) -> int:
         """Index of the newest durable snapshot; 0 if there is none."""
-        return self._snapshots.indexes[-1] if self._snapshots.indexes else 0
+        return self._snapshots.newest_index
 
     @property
     def progress(self) -> int:
@@ -104,7 +104,7 @@ class RaftStorage:
         Entries replace what is at their indexes and everything after. Raises `DiskFailed`, `StoreStopped`, `TooLarge`,
         and `ValueError` for what Raft never does (a gap, a decreasing term, a second vote).
         """
-        if entries is not None and entries.data and entries.first_index <= self.snapshot_index:
+        if entries is not None and entries.data and entries.first_index <= self._snapshots.newest_index:
             raise ValueError(
                 f"entries from {entries.first_index} on would replace some up to {self.snapshot_index}, which a "
                 f"snapshot covers"

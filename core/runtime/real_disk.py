@@ -92,10 +92,7 @@ class DiskThread:
 
     async def run(self, work: Callable[[], object]) -> None:
         """Run `work()` on the thread and wait for it. Raises what it raises, and `OSError` if the disk hangs."""
-        answer: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        self.start(work, lambda error: None if answer.done() else answer.set_result(error))
-        if (error := await answer) is not None:
-            raise error
+        await _completion(partial(self.start, work))
 
     def start(self, work: Callable[[], object], done: Done) -> None:
         """Run `work()` on the thread. In a later turn, the loop calls `done` with what `run` would raise, or with None."""
@@ -152,6 +149,14 @@ class DiskThread:
         waiting, self._waiting = self._waiting, {}
         for done in waiting.values():
             loop.call_soon(done, _no_answer())
+
+
+async def _completion(start: Callable[[Done], None]) -> None:
+    """Start something that reports its end to a callback, and wait for that. Raises what it reports."""
+    answer: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+    start(lambda error: None if answer.done() else answer.set_result(error))
+    if (error := await answer) is not None:
+        raise error
 
 
 def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None], space: FreeSpace | None) -> None:
@@ -249,11 +254,15 @@ class RealFile:
         os.ftruncate(self._fd, size_bytes)
 
     async def sync(self) -> None:
-        await self._thread.run(self._sync_job())
+        await _completion(self.start_sync)
 
     def start_sync(self, done: Done) -> None:
         """Like `sync`, but without a task: in a later turn, the loop calls `done` with the error, or with None."""
-        self._thread.start(self._sync_job(), done)
+        if self._fd < 0:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        whole, self._cut = self._cut, False
+        self._asked += 1
+        self._thread.start(partial(self._sync, self._fd, whole), done)
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -263,13 +272,6 @@ class RealFile:
             self._descriptors.close(fd)
         else:  # a sync whose caller was cancelled still uses it: close it later, so that its number is not reused yet
             self._thread.post(partial(self._descriptors.close, fd))
-
-    def _sync_job(self) -> Callable[[], None]:
-        if self._fd < 0:
-            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        whole, self._cut = self._cut, False
-        self._asked += 1
-        return partial(self._sync, self._fd, whole)
 
     def _sync(self, fd: int, whole: bool) -> None:
         try:

@@ -378,7 +378,7 @@ class Replica:
                 refused(self._refusal(error))
 
     def _perform(self, ready: Ready) -> None:
-        """Do what `Ready` requests after its write, in its order: send, apply, answer reads."""
+        """Do what `Ready` requests after its write, in its order: send, answer reads, apply."""
         packed: dict[int, bytes] = {}  # a message may be addressed to several peers
         for peer, message in ready.messages:
             payload = packed.get(id(message))
@@ -386,14 +386,15 @@ class Replica:
                 with_clock = isinstance(message, HeartbeatReply) and self._reads_clocks(peer)
                 payload = packed[id(message)] = seal(encode(message, with_clock))
             self._send(peer, payload)
-        if ready.committed is not None:
-            self._applier.take(ready.committed)
         if ready.reads or ready.failed_reads:
             self._reads.answer(ready.reads, ready.failed_reads)
         if ready.status is not None:
             self._listener.on_leadership()
         if ready.offered is not None:
             self._start(self._examine, ready.offered)
+        if ready.committed is not None:
+            # Messages leave in the next turn, and should not wait until the entries are applied.
+            (self._applier.take if ready.messages else self._applier.apply)(ready.committed)
 
     # Writing
 

@@ -417,6 +417,18 @@ def test_a_restarted_follower_learns_what_is_committed_from_an_idle_leader() -> 
     assert cluster.values("b") == data
 
 
+def test_a_follower_whose_disk_is_slower_applies_without_another_message() -> None:
+    cluster = Cluster()
+    cluster.elect("a")
+    data = cluster.propose("a")
+    cluster.settle(synced="ac")
+    assert cluster["b"].commit_index == cluster["a"].last_index
+    assert cluster.values("b") == []
+    cluster.sync("b")
+    cluster.pump("b")
+    assert cluster.values("b") == data
+
+
 def test_a_lost_notice_of_a_commit_is_made_good_by_a_heartbeat() -> None:
     cluster = Cluster()
     cluster.elect("a")

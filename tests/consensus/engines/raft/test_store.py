@@ -320,6 +320,7 @@ def test_leadership_goes_to_a_voter_that_has_applied_its_log(monkeypatch: pytest
             take = busy.take
             held: list[Any] = []
             monkeypatch.setattr(busy, "take", held.append)
+            monkeypatch.setattr(busy, "apply", held.append)
             await asyncio.gather(*[increment(leader) for _ in range(10)])
             await world.pass_time(1.0)
             assert await leader.transfer_leadership()
