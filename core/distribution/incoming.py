@@ -18,6 +18,7 @@ from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.slices import SLICE_S, URGENT
 from quorate.core.scheduling.call_context import check_cycle
+from quorate.core.scheduling.tracing import portable
 from quorate.core.values.pid import NOCONNECTION, NOPROC, NUMBER_LIMIT, Alias, Down, Pid
 from quorate.core.values.text import exception_parts
 
@@ -30,6 +31,7 @@ from .signals import CALL, LARGE_BYTES, REFUSED, REPLY, SEND, Undecodable
 
 Starter = Callable[[str, tuple[Any, ...], dict[str, Any]], Pid | Awaitable[Pid]]
 ENDED_LIMIT = 10_000  # dead processes of other nodes that are remembered
+_CALL_LENGTH = 11  # of a `CALL` without a trace
 _UNTIMED_CALLS = 16  # between two readings of the clock
 
 
@@ -64,7 +66,7 @@ class Incoming:
         """Handle the signals in a frame for some milliseconds, as long as its link lasts.
 
         If some are left then, returns steps for `in_slices`, which come back here with the `rest`.
-        The most frequent signals are recognised by their shape, which is faster than `signals.fields_of`.
+        Small messages, replies and calls are most frequent, so they are checked without `signals.fields_of`.
         """
         peer, kernel = self._remote.peers.get(sender.name), self._kernel
         if peer is None or peer.link_number != sender.link_number:
@@ -77,43 +79,24 @@ class Incoming:
             for signal in batch:
                 if peer.over:
                     break
-                length, usual_call = len(signal) if type(signal) is list else 0, False
-                if length == 4:
-                    op, number, creation, value = signal
-                    if (
-                        type(op) is type(number) is type(creation) is int
-                        and creation == kernel.creation
-                        and type(value) is not Undecodable
-                    ):
-                        if (
-                            op == SEND
-                            and not self._size_bytes
-                            and (cell := kernel.cells.get(number)) is not None
-                        ):
+                length = len(signal) if type(signal) is list else 0
+                if length == 4 and not self._size_bytes and type(signal[3]) is not Undecodable:
+                    op, number, life, value = signal
+                    if type(op) is type(number) is type(life) is int and life == kernel.creation:
+                        if op == SEND and (cell := kernel.cells.get(number)) is not None:
                             try:
                                 cell.accept(value)
                             except Busy:
                                 self.dropped_messages += 1
                             continue
-                        if op == REPLY:
-                            if (pending := self._calls.take(number)) is not None:
-                                pending.reply(value)
+                        if op == REPLY and (pending := self._calls.take(number)) is not None:
+                            pending.reply(value)
                             continue
-                elif length == 11:
-                    op, to, creation, name, method, number, node, life, chain, args, kwargs = signal
-                    if usual_call := (
-                        type(op) is type(to) is type(creation) is type(number) is type(life) is int
-                        and op == CALL
-                        and type(name) is type(method) is type(node) is str
-                        and type(chain) is list
-                        and 0 <= to | creation | number | life < NUMBER_LIMIT
-                    ):
-                        self._on_call(
-                            peer, to, creation, name, method, number, node, life, chain, args, kwargs
-                        )
-                        if (calls := calls + 1) % _UNTIMED_CALLS:
-                            continue
-                if not usual_call and (fields := signals.fields_of(signal)) is not None:
+                if length >= _CALL_LENGTH and type(signal[0]) is int and signal[0] == CALL:
+                    self._on_call(peer, signal)
+                    if (calls := calls + 1) % _UNTIMED_CALLS:
+                        continue
+                elif (fields := signals.fields_of(signal)) is not None:
                     _HANDLERS[signal[0]](self, peer, *fields)
                 now = kernel.clock.monotonic()
                 ends_at = ends_at or now + URGENT * SLICE_S
@@ -181,21 +164,21 @@ class Incoming:
 
     # -- calls ---------------------------------------------------------------------------------------------
 
-    def _on_call(
-        self,
-        peer: PeerState,
-        to: int,
-        creation: int,
-        name: str,
-        method: str,
-        reply_id: int,
-        reply_node: str,
-        reply_creation: int,
-        plain_chain: list[Any],
-        args: object,
-        kwargs: object,
-        trace: str | None = None,
-    ) -> None:
+    def _on_call(self, peer: PeerState, signal: list[Any]) -> None:
+        """Handle a `CALL`, whose fields are not checked yet. Raises `DecodeError`."""
+        trace = None
+        if len(signal) > _CALL_LENGTH:
+            signal, trace = signal[:_CALL_LENGTH], portable(signal[_CALL_LENGTH])
+        _, to, creation, name, method, reply_id, reply_node, reply_creation, plain_chain, args, kwargs = (
+            signal
+        )
+        if not (
+            type(to) is type(creation) is type(reply_id) is type(reply_creation) is int
+            and type(name) is type(method) is type(reply_node) is str
+            and type(plain_chain) is list
+            and 0 <= to | creation | reply_id | reply_creation < NUMBER_LIMIT
+        ):
+            signals.fields_of(signal)  # raises
         kernel, reply = self._kernel, None
         cell = kernel.named(name) if name else kernel.cells.get(to) if creation == kernel.creation else None
         chain = signals.chain_of(plain_chain, peer.name, peer.creation) if plain_chain else ()
@@ -400,7 +383,6 @@ _HANDLERS: dict[int, Callable[..., None]] = {
     signals.SEND: Incoming._on_send,
     signals.SEND_NAME: Incoming._on_send_name,
     signals.SEND_ALIAS: Incoming._on_send_alias,
-    signals.CALL: Incoming._on_call,
     signals.REPLY: Incoming._on_reply,
     signals.FAILURE: Incoming._on_failure,
     signals.FORWARDED: Incoming._on_forwarded,

@@ -16,7 +16,6 @@ from typing import Any, Final
 from quorate.core.errors import DecodeError
 from quorate.core.lanes.fragments import Attached, size_of
 from quorate.core.lanes.send_queue import BATCH_SIGNALS
-from quorate.core.scheduling.tracing import portable
 from quorate.core.values.codec import Codec
 from quorate.core.values.frames import FRAME_BYTES
 from quorate.core.values.packing import split
@@ -140,10 +139,7 @@ def fields_of(signal: Any) -> list[Any] | None:
     for field in fields:
         if type(field) is int and not 0 <= field < NUMBER_LIMIT:
             raise DecodeError(f"signal {signal[0]} has a number that is not from 0 to 2^63 - 1")
-    end = 1 + len(types) + values
-    if signal[0] == CALL and len(signal) > end and portable(signal[end]):
-        end += 1
-    return signal[1:end]
+    return signal[1 : 1 + len(types) + values]
 
 
 def arguments(args: object, kwargs: object) -> tuple[tuple[Any, ...], dict[str, Any]]:

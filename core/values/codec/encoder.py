@@ -3,14 +3,14 @@
 `encode`, `encode_attached` and `_extension` run for every message, so they repeat the few lines of `_pack` to save calls.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, Flag
 from typing import Any
 
 from msgpack import ExtType, Packer
 
 from quorate.core.errors import DecodeError, EncodeError, TooLarge
-from quorate.core.values.attachments import OF_INTEREST, detached, has_large
+from quorate.core.values.attachments import ATTACHED_BYTES, OF_INTEREST, detached, has_large
 from quorate.core.values.message_types import MessageTypes, field_names_of, is_model
 from quorate.core.values.text import exception_parts, safe_repr, text_of
 
@@ -83,7 +83,7 @@ class Encoder:
         fields: list[Any],
         attachments: list[bytes],
         what: str = "message",
-        values: Iterable[object] | None = None,
+        values: Sequence[Any] | None = None,
     ) -> bytes:
         """Like `encode`, but append large bytes to `attachments` (see `attachments.py`). They do not count for the limit.
 
@@ -94,8 +94,14 @@ class Encoder:
         packers = self._packers
         try:
             pack = packers.pop() if packers else self._packer()
-            large = (values is None or not OF_INTEREST.isdisjoint(map(type, values))) and has_large(fields)
-            data = pack(detached(fields, self._attach) if large else fields)
+            values = fields if values is None else values
+            for value in values:
+                kind = type(value)
+                if kind in OF_INTEREST and (kind is not bytes or len(value) >= ATTACHED_BYTES):
+                    data = pack(detached(fields, self._attach) if has_large(values) else fields)
+                    break
+            else:
+                data = pack(fields)
             size = len(data)
             if size <= _BUFFER_BYTES:
                 packers.append(pack)

@@ -331,3 +331,15 @@ def test_messages_of_a_node_that_has_just_restarted_are_handled_before_its_owner
             assert [what[2] for _, _, what in Ledger.log if what[0] == "add"] == ["before", "cast", "call"]
 
     run(main())
+
+
+def test_an_invalid_direct_answer_is_dropped_and_the_route_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with Singles() as singles:
+            ref, routes = await called(singles), singles["c"]._router
+            for answer in ([], [encode_name("x"), 1, 0, "not bytes"]):
+                singles["a"]._router.transport.post(routes.transport.pid, answer)
+            assert await answered(singles, ref) == 2
+            assert caplog.text.count("dropped an invalid answer") == 2
+
+    run(main())
