@@ -100,7 +100,10 @@ def main(
     rows = chosen([name for name in wanted if name != COUNTS])
     if COUNTS in wanted:
         calls.show(files)
-    results = asyncio.run(run(rows, TINY if tiny else Size(), against, absent))
+    try:
+        results = asyncio.run(run(rows, TINY if tiny else Size(), against, absent))
+    except asyncio.CancelledError:
+        raise typer.Exit(128 + signal.SIGTERM) from None
     if results is None:
         raise typer.Exit(1)
     if evidence:

@@ -16,6 +16,7 @@ from .site import NotInstalled, Site, Size
 
 OURS = "Quorate"
 TURN_LIMIT_MS = 20.0
+FEW_ROUNDS = 3  # of a row without a target
 REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
 
 Values = float | Sequence[float]
@@ -92,20 +93,18 @@ async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) 
     """
     async with AsyncExitStack() as stack:
         site = await stack.enter_async_context(Site(size))
-        setups = {name: (setup, site) for name, setup in {OURS: row.ours, **row.peers}.items()}
+        setups = {name: setup(site) for name, setup in {OURS: row.ours, **row.peers}.items()}
         if against is not None:
-            setups[str(against)] = (row.ours, await stack.enter_async_context(Site(size, against)))
-        systems: dict[str, Round] = {}
-        for name, (setup, where) in setups.items():
-            try:
-                systems[name] = await setup(where)
-            except NotInstalled as error:
-                absent.add(error.program)
-                if name == OURS:
-                    return []
+            setups[str(against)] = row.ours(await stack.enter_async_context(Site(size, against)))
+        systems = await _set_up(setups, absent)
+        if OURS not in systems:
+            return []
         if row.rounds is None:
             await _in_turns(systems, 1)
-        found = await _in_turns(systems, min(size.rounds, row.rounds or size.rounds))
+        has_target = any(figure.target for figure in row.figures)
+        found = await _in_turns(
+            systems, min(size.rounds, row.rounds or (size.rounds if has_target else FEW_ROUNDS))
+        )
         turn_ms = await site.finish()
     return [
         Result(
@@ -116,6 +115,21 @@ async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) 
         )
         for index, figure in enumerate(row.figures)
     ]
+
+
+async def _set_up(setups: Mapping[str, Awaitable[Round]], absent: set[str]) -> dict[str, Round]:
+    """Run the setups concurrently. All of them end before a failure is raised, so that none starts a process afterwards."""
+    systems: dict[str, Round] = {}
+    for name, outcome in zip(
+        setups, await asyncio.gather(*setups.values(), return_exceptions=True), strict=True
+    ):
+        if isinstance(outcome, NotInstalled):
+            absent.add(outcome.program)
+        elif isinstance(outcome, BaseException):
+            raise outcome
+        else:
+            systems[name] = outcome
+    return systems
 
 
 async def _in_turns(systems: Mapping[str, Round], rounds: int) -> dict[str, list[Sequence[float]]]:

@@ -128,8 +128,8 @@ class Site:
     async def shared(self, start: Callable[["Site"], Awaitable[T]]) -> T:
         """Return what `start` starts. The systems of a row get the same one."""
         if start not in self._shared:
-            self._shared[start] = await start(self)
-        started: T = self._shared[start]
+            self._shared[start] = asyncio.ensure_future(start(self))
+        started: T = await self._shared[start]
         return started
 
     async def start(self, *command: object, **options: Any) -> Child:

@@ -19,7 +19,7 @@ from quorate.metrics import NodeCollector
 from . import names, writes
 from .messages import BURST, Cell
 
-NAMES, ENTITIES, ROWS, MEMBERS, SINGLETONS = 30_000, 10_000, 1_000, 10, 1_000  # the usual sizes
+NAMES, ENTITIES, ROWS, MEMBERS, SINGLETONS = 10_000, 10_000, 1_000, 10, 1_000  # the usual sizes
 IDLE_SERVERS = 100_000
 MEMORY = Figure("The same: memory of the largest node", "MB")
 

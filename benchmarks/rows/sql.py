@@ -55,6 +55,12 @@ async def compete_quietly(host: Host, url: str) -> None:
     await compete(host, url, tick_s=IDLE_TICK_S)
 
 
+async def forget_turns(host: Host) -> None:
+    """With its rare timers, the meter takes the whole start of a node for one turn."""
+    if host.meter is not None:
+        host.meter.longest_s = 0.0
+
+
 async def prepare(host: Host) -> None:
     """Do the imports, and give SIGTERM its default action, as in a plain script."""
     importlib.import_module(quorate.start.__module__)
@@ -140,13 +146,17 @@ async def _takeovers(
         await owner.end()
         return found[::-1]
 
-    await store(site)  # fails here if the database is not installed
+    if store is _new_postgres:
+        await site.shared(_server)  # a missing program has to show during the setup
     return seconds
 
 
 async def _idle(site: Site, how: Compete) -> Round:
     url, count = await _new_postgres(site), site.size.of(IDLE_WORKERS)
     workers, _ = await _competitors(site, how, url, count)
+    await asyncio.sleep(2 * IDLE_TICK_S + SETTLE_S)
+    for one in workers:
+        await one.run(forget_turns)
     db = await asyncpg.connect(await site.shared(_server))
     site.stack.push_async_callback(db.close)
 
@@ -228,7 +238,7 @@ def rows() -> list[Row]:
             f"{IDLE_WORKERS} workers of `postgres-takeover`, for {IDLE_S} s in each round. Here, the longest turn is bounded by the "
             f"processor time of {IDLE_TICK_S} s.",
             partial(_idle, how=compete_quietly),
-            {name: partial(_idle, how=how) for name, how in reversed(peers.items())},
+            {"lease row": partial(_idle, how=by_hand.lease)},
             rounds=2,
         ),
         Row(
