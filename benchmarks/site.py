@@ -102,6 +102,12 @@ class Worker(Child):
         result: T = await self.ask(_path(work), json.dumps([args, kwargs]))
         return result
 
+    def bind(
+        self, work: Callable[Concatenate[Host, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Callable[[], Awaitable[T]]:
+        """Return a function that does `run` with these arguments."""
+        return lambda: self.run(work, *args, **kwargs)
+
 
 class Site:
     """Starts processes. Its workers import Quorate from `checkout`."""

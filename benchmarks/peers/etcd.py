@@ -31,7 +31,7 @@ def clients(operation: str, count: int) -> dict[str, Setup]:
     async def setup(site: Site) -> Round:
         ports = list(await _members(site))
         if go_path is None:
-            return partial((await site.worker()).run, _in_python, ports, operation, count, site.size.round_s)
+            return (await site.worker()).bind(_in_python, ports, operation, count, site.size.round_s)
         child = await site.start(await _built(site, go_path), *(f"127.0.0.1:{port}" for port in ports))
         return partial(child.ask, operation, count, site.size.round_s)
 
@@ -72,8 +72,12 @@ async def _members(site: Site) -> dict[int, Child]:
             await _listening(port)
             async with aetcd.Client("127.0.0.1", port) as client:
                 await _write(client, attempt_s=2.0)
-                leader = (await client.status()).leader
-    return dict(sorted(members.items(), key=lambda item: leader is not None and str(item[0]) == leader.name))
+    async with aetcd.Client("127.0.0.1", ports[0]) as client:
+        leader = (await client.status()).leader
+    if leader is None:
+        raise RuntimeError("etcd has lost its leader")
+    members[int(leader.name)] = members.pop(int(leader.name))
+    return members
 
 
 async def _listening(port: int) -> None:

@@ -51,4 +51,4 @@ async def _call_us(host: Host, port: int, seconds: float) -> float:
 async def calls(site: Site) -> Round:
     server, client, (port,) = await site.worker(), await site.worker(), free_ports(1)
     await server.run(_listen, port)
-    return partial(client.run, _call_us, port, site.size.round_s)
+    return client.bind(_call_us, port, site.size.round_s)

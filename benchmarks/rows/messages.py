@@ -61,16 +61,18 @@ async def start_server(host: Host, where: str) -> None:
 
 
 async def call_us(host: Host, seconds: float) -> float:
-    return await median_us(partial(host.kept["server"].call, Server.echo, SMALL), seconds)
+    ref = host.kept["server"]
+    return await median_us(lambda: ref.call(Server.echo, SMALL), seconds)
 
 
 async def singleton_call_us(host: Host, seconds: float) -> float:
     ref = await host.node.singleton(quorate.Name(Cell, "cell"))
-    return await median_us(partial(ref.call, Cell.echo, SMALL), seconds)
+    return await median_us(lambda: ref.call(Cell.echo, SMALL), seconds)
 
 
 async def entity_call_us(host: Host, seconds: float) -> float:
-    return await median_us(partial(host.node.entity(Cell, "key").call, Cell.echo, SMALL), seconds)
+    ref = host.node.entity(Cell, "key")
+    return await median_us(lambda: ref.call(Cell.echo, SMALL), seconds)
 
 
 async def concurrent_calls(host: Host, seconds: float) -> float:
@@ -188,7 +190,7 @@ async def _member(site: Site) -> Worker:
 
 def _on(nodes: Callable[[Site], Awaitable[Worker]], work: Workload) -> Setup:
     async def setup(site: Site) -> Round:
-        return partial((await site.shared(nodes)).run, work, site.size.round_s)
+        return (await site.shared(nodes)).bind(work, site.size.round_s)
 
     return setup
 

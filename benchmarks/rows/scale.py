@@ -144,25 +144,25 @@ async def _entities(site: Site, count: int) -> Round:
 async def _rows(site: Site, count: int) -> Round:
     nodes = await Voters(site, [Ledger]).start()
     await nodes[0].run(fill_ledger, count)
-    return _with_memory(nodes, partial(nodes[0].run, change_row_us, count, site.size.round_s))
+    return _with_memory(nodes, nodes[0].bind(change_row_us, count, site.size.round_s))
 
 
 async def _scrapes(site: Site, count: int) -> Round:
     node = await site.node([Cell], preset="wan")
     await node.run(start_singletons, count)
-    return partial(node.run, scrape_ms)
+    return node.bind(scrape_ms)
 
 
 async def _members(site: Site, count: int) -> Round:
-    return partial((await site.worker()).run, member_bytes_per_s, count)
+    return (await site.worker()).bind(member_bytes_per_s, count)
 
 
 async def _entity_starts(site: Site) -> Round:
-    return partial((await site.node([Cell])).run, start_entities, site.size.of(ENTITIES))
+    return (await site.node([Cell])).bind(start_entities, site.size.of(ENTITIES))
 
 
 async def _idle_servers(site: Site) -> Round:
-    return partial((await site.node()).run, idle_bytes, site.size.of(IDLE_SERVERS))
+    return (await site.node()).bind(idle_bytes, site.size.of(IDLE_SERVERS))
 
 
 async def _idle_erlang_servers(site: Site) -> Round:

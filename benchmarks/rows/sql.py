@@ -186,7 +186,7 @@ async def _registrations(site: Site) -> Round:
 
 
 async def _inserts(site: Site) -> Round:
-    return partial((await site.worker()).run, insert, await _new_postgres(site), 64, site.size.round_s)
+    return (await site.worker()).bind(insert, await _new_postgres(site), 64, site.size.round_s)
 
 
 def _at_most(title: str, unit: str, most: float) -> Figure:
