@@ -228,7 +228,7 @@ class ProcessNode:
         cell = start(self.kernel, server, args, kwargs)
         if isinstance(cell.server, Supervisor):
             await _begun(cell)
-        return Ref(self.kernel, cell.pid)
+        return Ref(cell.kernel, cell.pid)
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Allow other nodes to start a server class or function, or a type to be sent between nodes.

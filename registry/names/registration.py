@@ -142,33 +142,30 @@ class Doubts(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._by_key: dict[bytes, dict[int, Doubt[T]]] = {}
-
-    def __contains__(self, key: bytes) -> bool:
-        return key in self._by_key
+        self.by_key: dict[bytes, dict[int, Doubt[T]]] = {}  # and by attempt; for others to read
 
     def __len__(self) -> int:
-        return sum(map(len, self._by_key.values()))
+        return sum(map(len, self.by_key.values()))
 
     def add(self, key: bytes, doubt: Doubt[T]) -> None:
-        self._by_key.setdefault(key, {})[doubt.attempt] = doubt
+        self.by_key.setdefault(key, {})[doubt.attempt] = doubt
 
     def settle(self, key: bytes, attempt: int) -> Doubt[T] | None:
         """This attempt was carried out, or never will be. Returns its doubt, if there was one."""
-        doubts = self._by_key.get(key, {})
+        doubts = self.by_key.get(key, {})
         doubt = doubts.pop(attempt, None)
         if doubt is not None and not doubts:
-            del self._by_key[key]
+            del self.by_key[key]
         return doubt
 
     def give_up(self, key: bytes) -> None:
         """The name is not wanted any more. A registration that is carried out from now on has to be undone."""
-        for doubt in self._by_key.get(key, {}).values():
+        for doubt in self.by_key.get(key, {}).values():
             doubt.wanted = False
 
     def session_ended(self, session: int) -> None:
         """Registrations under this session can no longer be carried out."""
-        for key, doubts in list(self._by_key.items()):
+        for key, doubts in list(self.by_key.items()):
             for doubt in list(doubts.values()):
                 if doubt.session == session:
                     self.settle(key, doubt.attempt)

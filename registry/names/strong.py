@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from quorate.consensus import (
@@ -225,13 +224,9 @@ class StrongNames:
             value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
             session = self._store.session.id or await self._session_id(timeout_s)
             put = Put(key, value, session)
-            seems_free = (
-                self._store.peek(key).value is None
-            )  # a name that is taken would fail its whole group
-            txn = partial(self._groups.txn, session) if seems_free else self._store.txn
             try:
-                result = await txn(
-                    [absent(key), absent(want)], [put], [Get(want), Get(key)], timeout_s=timeout_s
+                result = await self._groups.txn(
+                    session, [absent(key), absent(want)], [put], [Get(want), Get(key)], timeout_s=timeout_s
                 )
             except SessionLost:
                 continue
@@ -245,26 +240,28 @@ class StrongNames:
                 )
             if (item := result.results[-1]) is None:
                 continue  # the name was taken a moment ago, and is free now
-            fence, winner = item.create_revision, attempt
-            if not result.succeeded:
-                owner = decode_entry(self._codec, item)
+            fence = item.create_revision
+            if result.succeeded:
+                claim = self._won(key, asked, attempt, fence, session)
+                line.seen = attempt, fence
+                return claim
+            owner = decode_entry(self._codec, item)
+            if (owner.pid, owner.session) != (asked.pid, session):
                 session_given_up = self._is_here(owner.pid) and owner.session < session
-                if (owner.pid, owner.session) == (asked.pid, session):
-                    winner = owner.attempt
-                elif session_given_up or self._kernel.has_ended(owner.pid):
-                    await self._remove(key, fence, timeout_s)
-                    continue
-                else:
+                if not session_given_up and not self._kernel.has_ended(owner.pid):
                     line.seen = attempt, fence
                     raise NameTaken(asked.term, owner.pid, fence)
-            if winner != attempt and fence_of(self._store.peek(key).value) != fence:
-                continue  # an earlier registration, which was removed before the reply came
+                await self._remove(key, fence, timeout_s)
+                continue
+            # An earlier attempt of this process has won.
+            if fence_of(self._store.peek(key).value) != fence:
+                continue  # it was removed before the reply came
             if self._removals.has(key, fence):
                 await self._remove(key, fence, timeout_s)
                 continue
-            self._doubts.settle(key, winner)
-            claim = self._won(key, asked, winner, fence, session)
-            if again or winner == attempt or await self._update(key, asked, timeout_s):
+            self._doubts.settle(key, owner.attempt)
+            claim = self._won(key, asked, owner.attempt, fence, session)
+            if again or await self._update(key, asked, timeout_s):
                 line.seen = attempt, fence
                 return claim
 
@@ -335,7 +332,7 @@ class StrongNames:
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         with await self._turns.take(key, timeout_s):
-            if key in self._doubts:  # the name may belong to a process of this node
+            if key in self._doubts.by_key:  # the name may belong to a process of this node
                 self._resolve_doubt(await self._store.get(key, timeout_s=timeout_s))
             lost, held = self._to_regain.get(key), self._held.get(key)
             if lost is not None and only in (None, lost.claim):
@@ -392,7 +389,7 @@ class StrongNames:
                 and fence_of(event.now) != held.claim.fence
             ):
                 self._lose(held)
-            if event.key in self._doubts:
+            if event.key in self._doubts.by_key:
                 self._resolve_doubt(event.now)
 
     def _session_changed(self, session: int, opened: bool) -> None:

@@ -27,9 +27,6 @@ class Line:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *error: object) -> None:
-        self.release()
-
     async def wait(self) -> None:
         """Wait for the turn. A caller that is cancelled just as its turn comes passes it on."""
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -43,7 +40,7 @@ class Line:
             turn.cancel()  # it is pending if this coroutine was closed
             raise
 
-    def release(self) -> None:
+    def release(self, *error: object) -> None:
         """End the present turn."""
         while self._waiting:
             turn = self._waiting.popleft()
@@ -51,6 +48,8 @@ class Line:
                 turn.set_result(None)
                 return
         del self._lines[self._key]
+
+    __exit__ = release
 
 
 class Turns:

@@ -44,4 +44,6 @@ def test_a_doubt_is_answered_once_by_its_own_attempt_and_not_kept_longer_than_it
             open_attempts.clear()
             session += 1
         assert len(doubts) == len(open_attempts)
-        assert {key for key in (b"x", b"y") if key in doubts} == {key for key, _ in open_attempts.values()}
+        assert {key for key in (b"x", b"y") if key in doubts.by_key} == {
+            key for key, _ in open_attempts.values()
+        }
