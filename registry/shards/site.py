@@ -81,8 +81,8 @@ class Site:
         self._kinds: set[type] = set()  # classes whose state types are exported
 
     def _readable(self) -> int:
-        """The latest format of states in the coordination store that all members can read."""
-        return min((member.states_version for member in self.directory.members.values()), default=1)
+        """The latest format of states in the coordination store that all members can read; 0 if none is known."""
+        return min((member.states_version for member in self.directory.members.values()), default=0)
 
     async def kill_children(self) -> None:
         """Wait until no child process is left. Only then may the session be closed, which lets other nodes take over."""

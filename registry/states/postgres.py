@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import lru_cache
 from hashlib import sha256
 from typing import Any
 
@@ -89,32 +90,36 @@ INSERT INTO quorate_parts SELECT $1, $2, part, value FROM changes WHERE value IS
 ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
 """
 # The owners are $1 to $3, and each change names its owner by its place there. A fence that another transaction has locked is left out,
-# so two batches cannot deadlock, and none waits. One that has changed since the snapshot has another ctid, and is left out too.
-# Each look-up is a subquery, which no plan can turn into a scan that hashes all rows.
+# so two batches cannot deadlock, and none waits. So is one that has changed since the snapshot, which has another ctid.
+# The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
+# small batch anew.
 SAVE_ALL = f"""
-WITH raised AS (
-    UPDATE {{schema}}.quorate_fences AS stored SET fence = given.fence
-    FROM unnest($1::bytea[], $2::text[], $3::text[]) WITH ORDINALITY AS given (owner, fence, since, place), LATERAL (
-        SELECT ctid FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
-        AND fence BETWEEN given.since AND given.fence FOR UPDATE SKIP LOCKED
-    ) AS locked
-    WHERE stored.ctid = locked.ctid RETURNING place, given.owner
+WITH locked AS MATERIALIZED (
+    SELECT * FROM unnest((SELECT $1::bytea[]), (SELECT $2::text[]), (SELECT $3::text[]))
+    WITH ORDINALITY AS given (owner, fence, since, place), LATERAL (
+        SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
+        AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
+    ) AS stored
+), raised AS (
+    UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
 ), changes AS (
-    SELECT owner, key, part, value
-    FROM unnest($4::bigint[], $5::bytea[], $6::bytea[], $7::bytea[]) AS given (place, key, part, value) JOIN raised USING (place)
-), deleted AS (
-    DELETE FROM {{schema}}.quorate_parts WHERE ctid = ANY (ARRAY(
-        SELECT (
-            SELECT ctid FROM {{schema}}.quorate_parts WHERE key = changes.key AND part = changes.part
-            AND sha256(owner) = sha256(changes.owner) AND sha256(key) = sha256(changes.key) AND sha256(part) = sha256(changes.part)
-        ) FROM changes WHERE value IS NULL
-    ))
+    SELECT owner, key, part, value FROM raised JOIN unnest(
+        (SELECT $4::bigint[]), (SELECT $5::bytea[]), (SELECT $6::bytea[]), (SELECT $7::bytea[])
+    ) AS given (place, key, part, value) USING (place)
 ), written AS (
     INSERT INTO {{schema}}.quorate_parts SELECT * FROM changes WHERE value IS NOT NULL
     ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
-)
+) {{deletions}}
 SELECT ARRAY(SELECT place FROM raised), {DURABLY}
 """
+DELETIONS = """, deleted AS (
+    DELETE FROM {schema}.quorate_parts WHERE ctid = ANY (ARRAY(
+        SELECT (
+            SELECT ctid FROM {schema}.quorate_parts WHERE key = changes.key AND part = changes.part
+            AND sha256(owner) = sha256(changes.owner) AND sha256(key) = sha256(changes.key) AND sha256(part) = sha256(changes.part)
+        ) FROM changes WHERE value IS NULL
+    ))
+)"""
 # A node may be paused in a transaction, where it holds the lock on the fence that the next owner needs.
 BEGIN = f"""
 BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '3s'; SELECT {DURABLY}
@@ -176,8 +181,9 @@ class PostgresStates(CheckedStore):
         ]
         columns = *zip(*fences, strict=True), *zip(*changes, strict=True)
         async with self._connection() as connection:
+            statement = _save_all(self._schema, deletes=None in columns[-1])
             try:
-                raised = set(await connection.fetchval(SAVE_ALL.format(schema=self._schema), *columns))
+                raised = set(await connection.fetchval(statement, *columns))
             except (asyncpg.SerializationError, asyncpg.DeadlockDetectedError):
                 raised = set()  # the server's default isolation level is higher than that of `write`
         return [place in raised for place in range(1, len(writes) + 1)]
@@ -238,6 +244,11 @@ class PostgresStates(CheckedStore):
         if not self._migrated and (tables := await connection.fetch(WITHOUT_IDENTITY, schema)):
             self._migrated = True
             await _add_primary_keys(connection, schema, [name for (name,) in tables])
+
+
+@lru_cache
+def _save_all(schema: str, *, deletes: bool) -> str:
+    return SAVE_ALL.format(schema=schema, deletions=DELETIONS.format(schema=schema) if deletes else "")
 
 
 async def _add_primary_keys(connection: Any, schema: str, tables: list[str]) -> None:

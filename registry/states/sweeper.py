@@ -39,6 +39,7 @@ class Sweeper:
         self._running = False
         self._watch: Watch | None = None
         self._members: Watch | None = None
+        self._members_at = 0.0  # when they last changed
         self._folds = False
 
     def open(self) -> None:
@@ -75,18 +76,27 @@ class Sweeper:
             await tenancy.database.accept_losses()
 
     def _members_changed(self, _: Sequence[Event]) -> None:
+        self._members_at = self._stores.clock.monotonic()
         if not self._folds:
             self._folds = True
             self._stores.task(self._fold_for_old_members())
 
     async def _fold_for_old_members(self) -> None:
         """Owners add no rows once they know of such a member. The later rounds find those that were under way then."""
-        states, pause_s = self._stores.reminders, FOLD_S
-        await sleep(self._stores.clock, pause_s)  # the directory follows the store in slices
-        while self._members is not None and states.readable() < buckets.VERSION:
-            with suppress(StoreError):
-                await states.fold_rows()
-            await sleep(self._stores.clock, pause_s := min(4 * pause_s, MAX_FOLD_S))
+        states, clock = self._stores.reminders, self._stores.clock
+        pause_s, due = FOLD_S, 0.0
+        while self._members is not None:
+            began = clock.monotonic()
+            await sleep(clock, FOLD_S)  # the directory follows the store in slices
+            if not 0 < states.readable() < buckets.VERSION:
+                if self._members_at <= began:
+                    break
+                pause_s, due = FOLD_S, 0.0
+            elif clock.monotonic() >= due:
+                with suppress(StoreError):
+                    await states.fold_rows()
+                    pause_s = min(4 * pause_s, MAX_FOLD_S)
+                    due = clock.monotonic() + pause_s
         self._folds = False
 
     def _changed(self, events: Sequence[Event]) -> None:
