@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Compare, Get, Op, Put, SessionLost, Store, TxnResult
-from quorate.core import Backlog, Clock, QuorateError
+from quorate.core import Backlog, Clock, TooLarge
 
 from .batcher import Batcher
 
@@ -128,12 +128,14 @@ class TxnGroups:
             raise
 
     async def _together(self, group: list[_Txn], timeout_s: float | None) -> bool:
-        """Run a group. Returns False if a guard has failed."""
+        """Run a group. Returns False if a guard has failed, or a transaction is invalid."""
         guards = [compare for txn in group for compare in txn.if_]
         ops = [op for txn in group for op in txn.then]
         try:
             done = await self._store.txn(guards, ops, timeout_s=timeout_s, urgent=self._urgent)
-        except QuorateError as error:
+        except (TooLarge, TypeError, ValueError):  # nothing was sent, and only the invalid ones shall fail
+            return False
+        except Exception as error:  # noqa: BLE001 -- it is raised in the callers
             for txn in group:
                 if not txn.result.done():
                     txn.result.set_exception(error)
@@ -151,7 +153,7 @@ class TxnGroups:
                 done = await self._store.txn(
                     txn.if_, txn.then, txn.else_, timeout_s=timeout_s, urgent=self._urgent
                 )
-            except QuorateError as error:
+            except Exception as error:  # noqa: BLE001 -- as above
                 txn.result.set_exception(error)
             else:
                 txn.result.set_result(done)

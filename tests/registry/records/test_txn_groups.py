@@ -16,6 +16,7 @@ from quorate.consensus import (
     absent,
     unchanged,
 )
+from quorate.core import TooLarge
 from quorate.registry.records import txn_groups
 from quorate.registry.records.batcher import UNDER_WAY
 from quorate.registry.records.txn_groups import GROUP_BYTES, RESULTS_AT_ONCE, TxnGroups
@@ -170,5 +171,17 @@ def test_what_belongs_to_another_session_is_not_sent(monkeypatch: pytest.MonkeyP
             with pytest.raises(SessionLost):
                 await late
             assert groups.sizes == [1]
+
+    run(main())
+
+
+def test_an_invalid_transaction_fails_alone_with_its_own_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with Cluster("a") as cluster:
+            groups = Groups(cluster.stores["a"], monkeypatch)
+            twice = groups.groups.txn(groups.store.session.id, [], [Put(b"k", b"")] * 2)
+            txns = [groups.put(b"a"), groups.put(b"b"), groups.put(bytes(5000)), twice, groups.put(b"c")]
+            results = await asyncio.gather(*txns, return_exceptions=True)
+            assert list(map(type, results)) == [TxnResult, TxnResult, TooLarge, ValueError, TxnResult]
 
     run(main())
