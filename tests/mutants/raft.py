@@ -338,6 +338,13 @@ MUTANTS = (
         first="test_durability.py::test_the_acknowledgement_of_a_late_message_does_not_replace_that_of_later_entries",
     ),
     Mutant(
+        "a slower follower told of a commit only after its acknowledgement",
+        "leader.py",
+        "commit_index = min(sent_index, self._journal.commit_index)",
+        "commit_index = min(progress.match_index, self._journal.commit_index)",
+        first="test_replication.py::test_a_follower_whose_disk_is_slower_applies_without_another_message",
+    ),
+    Mutant(
         "match index taken from a refusal",
         "leader.py",
         "        elif message.round >= progress.fresh_round:\n",

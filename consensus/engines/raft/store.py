@@ -240,7 +240,7 @@ class RaftStore(StoreClient):
     def _tell_of_leaving(self) -> None:
         leader = self._replica.leader
         if leader == self._name:
-            self._voters.receive(leader, Leaving(0), self._clock.monotonic())
+            self._voters.receive(self._name, Leaving(0), self._clock.monotonic())
         elif leader is not None and self._transport.supports(leader, LEAVING):
             self._send_message(leader, Leaving(0))
 

@@ -1,6 +1,7 @@
 """The storage on real files, and two real processes on one directory."""
 
 import asyncio
+import errno
 import shutil
 import signal
 import subprocess
@@ -12,7 +13,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from quorate.consensus.errors import DataDirInUse
+from quorate.consensus.errors import DataDirInUse, DiskFailed
 from quorate.consensus.raft.types import HardState
 from quorate.core.runtime.real import file_mode
 from quorate.core.runtime.real_disk import RealDisk
@@ -49,6 +50,27 @@ def test_what_was_written_to_real_files_reads_back(
     runner(main())
     for path in (tmp_path / "data").rglob("*"):
         assert file_mode(path) == (0o700 if path.is_dir() else 0o600), path
+
+
+def test_a_failed_sync_of_a_real_file_ends_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fails(fd: int, whole: bool) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    async def main() -> None:
+        disk = RealDisk(tmp_path / "data")
+        opened = await open_storage(disk)
+        opened.storage.write(entries=batch(1, LOG[:1]))
+        with monkeypatch.context() as patch:
+            patch.setattr("quorate.core.runtime.real_disk.sync_fd", fails)
+            told: asyncio.Future[DiskFailed | None] = asyncio.get_running_loop().create_future()
+            opened.storage.start_sync(told.set_result)
+            assert "Input/output error" in str(await told)
+        with pytest.raises(DiskFailed):
+            await opened.storage.sync()
+        await opened.close()
+        disk.close()
+
+    run(main())
 
 
 def test_a_locked_directory_that_is_deleted_is_noticed(tmp_path: Path) -> None:

@@ -108,6 +108,38 @@ def test_a_cancelled_caller_leaves_the_others_their_sync() -> None:
     run(main())
 
 
+@pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
+def test_a_callback_may_write_and_sync_again_and_all_that_it_was_told_survives(segment_bytes: int) -> None:
+    async def main(moment: int) -> None:
+        disk = SimDisk()
+        storage = (await open_storage(disk, segment_bytes=segment_bytes)).storage
+        told: list[DiskFailed | None] = []
+
+        def write() -> None:
+            storage.write(entries=entries(len(told) + 1, 1))
+            storage.start_sync(synced)
+
+        def synced(error: DiskFailed | None) -> None:
+            told.append(error)
+            if error is None:
+                write()
+
+        write()
+        assert told == []
+        await turns(moment)
+        storage.abandon()
+        disk = disk.crash(SeededEntropy(moment), out_of_order=True)
+        await turns()
+        assert isinstance(told.pop(), DiskFailed) and not any(told)
+        assert told or moment < 10
+        opened = await open_storage(disk)
+        assert len(opened.recovered.entries) >= len(told)
+        await opened.close()
+
+    for moment in range(20):
+        run(main(moment))
+
+
 def test_a_write_is_one_append() -> None:
     async def main() -> None:
         disk = SimDisk()
