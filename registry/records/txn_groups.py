@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Compare, Get, Op, Put, SessionLost, Store, TxnResult
-from quorate.core import Backlog, Clock, TooLarge
+from quorate.core import Backlog, Clock, EncodeError, TooLarge
 
 from .batcher import Batcher
 
@@ -133,7 +133,7 @@ class TxnGroups:
         ops = [op for txn in group for op in txn.then]
         try:
             done = await self._store.txn(guards, ops, timeout_s=timeout_s, urgent=self._urgent)
-        except (TooLarge, TypeError, ValueError):  # nothing was sent, and only the invalid ones shall fail
+        except (EncodeError, TooLarge):  # nothing was sent
             return False
         except Exception as error:  # noqa: BLE001 -- it is raised in the callers
             for txn in group:

@@ -16,7 +16,7 @@ from quorate.consensus import (
     absent,
     unchanged,
 )
-from quorate.core import TooLarge
+from quorate.core import EncodeError, TooLarge
 from quorate.registry.records import txn_groups
 from quorate.registry.records.batcher import UNDER_WAY
 from quorate.registry.records.txn_groups import GROUP_BYTES, RESULTS_AT_ONCE, TxnGroups
@@ -182,6 +182,6 @@ def test_an_invalid_transaction_fails_alone_with_its_own_error(monkeypatch: pyte
             twice = groups.groups.txn(groups.store.session.id, [], [Put(b"k", b"")] * 2)
             txns = [groups.put(b"a"), groups.put(b"b"), groups.put(bytes(5000)), twice, groups.put(b"c")]
             results = await asyncio.gather(*txns, return_exceptions=True)
-            assert list(map(type, results)) == [TxnResult, TxnResult, TooLarge, ValueError, TxnResult]
+            assert list(map(type, results)) == [TxnResult, TxnResult, TooLarge, EncodeError, TxnResult]
 
     run(main())
