@@ -99,7 +99,7 @@ class Activation:
         self._acted = False  # see `used`
         self._children: Children | None = None
         self._jobs: JobKeeper | None = None
-        self._retiring: Pending[Exception | None] | None = None  # the deletion, while it is in progress
+        self._retiring: Pending[None] | None = None  # the deletion, while it is in progress
         self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
 
     @property

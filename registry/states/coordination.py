@@ -136,8 +136,9 @@ class CoordinationStates:
                 continue
             only_replaces = False
             records = [] if bucket is None else self._store.peek_range(path).value
-            by_rows = rows and records and self.readable() >= buckets.VERSION
-            ops += (by_rows and buckets.as_rows(path, records, own)) or buckets.rewritten(path, records, own)
+            allowed = rows and bucket is not None and self.readable() >= buckets.VERSION
+            by_rows = buckets.as_rows(path, records, own) if allowed else None
+            ops += by_rows or buckets.rewritten(path, records, own)
         return ops, only_replaces
 
     def _next_step(self, touched: Touched) -> tuple[list[Op], bool]:

@@ -3,14 +3,15 @@
 import asyncio
 from collections import deque
 
-from quorate.registry.records.batcher import PATIENCE_S, UNDER_WAY, Batcher
+from quorate.registry.records.batcher import GATHER_S, PATIENCE_S, UNDER_WAY, Batcher
 from tests.support import ManualClock, run
 
 
 class Sent:
-    """Batches of at most three numbers, each of which is under way until the test ends it."""
+    """Batches of at most `limit` numbers, each of which is under way until the test ends it."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit: int = 3) -> None:
+        self.limit = limit
         self.clock = ManualClock()
         self.batches: list[list[int]] = []
         self.ends: list[asyncio.Event] = []
@@ -23,7 +24,7 @@ class Sent:
             await asyncio.sleep(0)
 
     def _take(self, waiting: deque[int]) -> list[int]:
-        return [waiting.popleft() for _ in range(min(3, len(waiting)))]
+        return [waiting.popleft() for _ in range(min(self.limit, len(waiting)))]
 
     async def _send(self, batch: list[int]) -> None:
         self.batches.append(batch)
@@ -68,5 +69,23 @@ def test_a_batch_that_hangs_holds_up_the_next_ones_only_once() -> None:
         await sent.add()
         await sent.add(3)
         assert sent.batches == [[1], [2], [3]]
+
+    run(main())
+
+
+def test_after_a_crowd_the_next_batch_waits_for_most_of_it_but_not_for_long() -> None:
+    async def main() -> None:
+        sent = Sent(limit=100)
+        await sent.add(*range(12))
+        for sizes in ((5, 4), (1, 1)):
+            sent.clock.advance(GATHER_S)
+            sent.ends[-1].set()
+            await sent.add()
+            for size in sizes:
+                await sent.add(*range(size))
+        assert list(map(len, sent.batches)) == [12, 9]
+        sent.clock.advance(GATHER_S)
+        await sent.add()
+        assert list(map(len, sent.batches)) == [12, 9, 2]
 
     run(main())
