@@ -394,7 +394,7 @@ class Replica:
             self._start(self._examine, ready.offered)
         if ready.committed is not None:
             # Messages leave in the next turn, and should not wait until the entries are applied.
-            (self._applier.take if ready.messages else self._applier.apply)(ready.committed)
+            self._applier.take(ready.committed, immediately=not ready.messages)
 
     # Writing
 

@@ -319,8 +319,7 @@ def test_leadership_goes_to_a_voter_that_has_applied_its_log(monkeypatch: pytest
             busy = world["c"]._replica._applier  # of two equals, the one with the greater name is chosen
             take = busy.take
             held: list[Any] = []
-            monkeypatch.setattr(busy, "take", held.append)
-            monkeypatch.setattr(busy, "apply", held.append)
+            monkeypatch.setattr(busy, "take", lambda batch, immediately: held.append(batch))
             await asyncio.gather(*[increment(leader) for _ in range(10)])
             await world.pass_time(1.0)
             assert await leader.transfer_leadership()
