@@ -7,7 +7,7 @@ The keys of an ended session may be too many to remove in one turn of the loop. 
 step. The owner then removes them one by one, and calls `unhide` when none is left.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice, takewhile
 from types import MappingProxyType
@@ -39,7 +39,7 @@ class SortedKeys:
         if not run or key > run[-1]:
             run.append(key)
         else:
-            run.insert(bisect_left(run, key), key)
+            insort(run, key)
         if len(run) > RUN_LIMIT:
             # A run that grows at its end stays full, because keys are often added in order.
             middle = RUN_LIMIT if run[-1] == key else RUN_LIMIT // 2

@@ -58,19 +58,21 @@ class Applier:
         self._scheduled = False
         self._stopped = False
 
-    def take(self, batch: EntryBatch) -> None:
-        """Apply these entries in later turns of the loop. They are committed, and next in order."""
-        self._queue(batch)
-        self._soon()
+    def take(self, batch: EntryBatch, *, immediately: bool = False) -> None:
+        """Apply these entries in later turns of the loop. They are committed, and next in order.
 
-    def apply(self, batch: EntryBatch) -> None:
-        """Like `take`, but if no earlier entries wait, the first slice is applied before this returns.
-
-        So a lone entry needs no turn of its own. Call it from a callback of the loop, at most once per turn.
+        With `immediately`, the first slice is applied before this returns, unless earlier entries wait. So a lone entry
+        needs no turn of its own. Use that only from a callback of the loop, at most once per turn.
         """
-        self._queue(batch)
-        if not self._scheduled:
+        index, position = batch.first_index, 0
+        for run in batch.runs:
+            self._waiting.append((index, run.term, batch.data[position : position + run.count]))
+            index += run.count
+            position += run.count
+        if immediately and not self._scheduled:
             Context().run(self._turn, None)
+        else:
+            self._soon()
 
     async def finish(self) -> None:
         """Return when nothing is waiting to be applied."""
@@ -96,13 +98,6 @@ class Applier:
             await asyncio.sleep(0)
         data = b"".join(parts)
         return Snapshot(SnapshotMeta(index, term, configuration, crc32c.crc32c(data), len(data)), data)
-
-    def _queue(self, batch: EntryBatch) -> None:
-        index, position = batch.first_index, 0
-        for run in batch.runs:
-            self._waiting.append((index, run.term, batch.data[position : position + run.count]))
-            index += run.count
-            position += run.count
 
     def _soon(self) -> None:
         if not self._scheduled:

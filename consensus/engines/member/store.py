@@ -197,7 +197,7 @@ class MemberStore(StoreClient):
             self._index, self._term = self._index + len(entries.data), entries.runs[-1].term
             self._incoming = None
         self._follow()
-        self._applier.apply(entries)  # the next ones are a round trip away
+        self._applier.take(entries, immediately=True)  # the next ones are a round trip away
 
     def _take_chunk(self, chunk: SnapshotChunk) -> None:
         if self._installing is not None or chunk.meta.index <= self._index:

@@ -69,7 +69,7 @@ class LogCopy:
     async def _run(self, commands: list[bytes]) -> None:
         if commands:
             runs = (TermRun(1, len(commands)),)
-            self.applier.apply(EntryBatch(self.machine.applied_index + 1, runs, commands))
+            self.applier.take(EntryBatch(self.machine.applied_index + 1, runs, commands), immediately=True)
             await self.applier.finish()
             await asyncio.sleep(0)  # callers get their results, so their next requests share a row
         if self._error is not None:

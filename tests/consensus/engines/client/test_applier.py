@@ -23,6 +23,9 @@ class Recorder:
             ManualClock(), StoreMachine(), self._applied, lambda _: None, self.failures.append
         )
 
+    def apply(self, batch: EntryBatch) -> None:
+        self.applier.take(batch, immediately=True)
+
     def _applied(self, applied: Sequence[Applied]) -> None:
         self.then()
         self.indexes += [entry.index for entry in applied]
@@ -31,10 +34,10 @@ class Recorder:
 def test_one_slice_is_applied_immediately_and_the_rest_in_later_turns() -> None:
     async def main() -> None:
         seen = Recorder()
-        seen.applier.apply(entries(1, 1))
+        seen.apply(entries(1, 1))
         assert seen.indexes == [1]
-        seen.applier.apply(entries(2, 2 * APPLY_SLICE))
-        seen.applier.apply(entries(2 + 2 * APPLY_SLICE, 1))
+        seen.apply(entries(2, 2 * APPLY_SLICE))
+        seen.apply(entries(2 + 2 * APPLY_SLICE, 1))
         assert len(seen.indexes) == 1 + APPLY_SLICE
         await turns(3)
         assert seen.indexes == list(range(1, 3 + 2 * APPLY_SLICE)) and not seen.failures
@@ -45,8 +48,8 @@ def test_one_slice_is_applied_immediately_and_the_rest_in_later_turns() -> None:
 def test_entries_that_a_callback_passes_in_are_reported_after_it() -> None:
     async def main() -> None:
         seen, later = Recorder(), [entries(2, 1)]
-        seen.then = lambda: seen.applier.apply(later.pop()) if later else None
-        seen.applier.apply(entries(1, 1))
+        seen.then = lambda: seen.apply(later.pop()) if later else None
+        seen.apply(entries(1, 1))
         assert seen.indexes == [1, 2] and not seen.failures
 
     run(main())
@@ -56,8 +59,8 @@ def test_an_error_is_reported_instead_of_raised_and_nothing_more_is_applied() ->
     async def main() -> None:
         seen = Recorder()
         seen.then = lambda: 1 / 0
-        seen.applier.apply(entries(1, 1))
-        seen.applier.apply(entries(2, 1))
+        seen.apply(entries(1, 1))
+        seen.apply(entries(2, 1))
         await turns(2)
         assert len(seen.failures) == 1 and seen.applier.machine.applied_index == 1
 
