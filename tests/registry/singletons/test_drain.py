@@ -108,7 +108,8 @@ def test_a_drain_does_not_wait_behind_the_names_that_its_node_registers(
 
             async def register_all() -> None:
                 process = await node.start(GenServer)
-                names = [node.registry.register(number, process, timeout_s=60) for number in range(2000)]
+                # Names with different time limits do not share a request.
+                names = [node.registry.register(n, process, timeout_s=60 + n) for n in range(2000)]
                 await asyncio.gather(*names)
 
             registering = sim.start("n2", register_all())
