@@ -65,6 +65,7 @@ class Assembly:
         self._arriving: dict[int, _Arriving] = {}
         self._announced_bytes = 0
         self.received_bytes = 0
+        self.completed = 0  # signals
 
     def __len__(self) -> int:
         return len(self._arriving)
@@ -105,6 +106,7 @@ class Assembly:
         if len(signal.parts) < len(signal.sizes):
             return None
         del self._arriving[payload[0]]
+        self.completed += 1
         self._announced_bytes -= counted_bytes(sum(signal.sizes))
         if len(signal.parts) == 1:
             return signal.parts[0]

@@ -24,7 +24,7 @@ WINDOW_BYTES = 1024 * 1024
 SHARED_WINDOW_BYTES = 128 * 1024
 _KEPT_SLOTS = 16
 _RUN_FRAGMENTS = 4  # that `only_fragments` returns at most
-_SHARED_FOR_BYTES = 4 * 1024 * 1024  # of fragments after the last frame of the line
+SHARED_FOR_BYTES = 4 * 1024 * 1024  # of fragments after the last frame of the line
 _SIGNALS = Channel.SIGNALS.value
 HELD_BYTES = 128  # of memory for each signal in a flow, besides its data
 
@@ -230,7 +230,7 @@ class SendQueue:
             else:
                 self._line_bytes -= first.size
                 self._flow_is_next = True
-                self._shared_until = self.fragment_bytes + _SHARED_FOR_BYTES
+                self._shared_until = self.fragment_bytes + SHARED_FOR_BYTES
                 return first
         return None
 

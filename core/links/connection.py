@@ -281,6 +281,10 @@ class Connection(asyncio.Protocol):
             while self._after_read:
                 self._after_read.pop(0)()
 
+    def after_read(self, callback: Callable[[], object]) -> None:
+        """For the sink: call back when the frames of this turn have been delivered."""
+        self._after_read.append(callback)
+
     def _postpone(self, frames: list[tuple[int, bytes]]) -> None:
         """Deliver these frames in the next turn, before more is read."""
         self._undelivered = frames

@@ -14,6 +14,7 @@ from quorate.core.errors import DecodeError, TooLarge
 from quorate.core.lanes.clocks import STAMP, SkewMeter
 from quorate.core.lanes.fragments import Assembly
 from quorate.core.lanes.rate import Rate, Throttle
+from quorate.core.lanes.receipts import Receipts
 from quorate.core.lanes.send_queue import Outgoing
 from quorate.core.lanes.signal_lane import RESERVE_BYTES, AwaitedLane
 from quorate.core.lanes.signal_sender import SenderCounters, SignalSender
@@ -111,13 +112,13 @@ class Link:
         self.signals = SignalSender(peer.name, self._signals, clock, config, limit_bytes, self.fail)
         self._signals.on_writable = self.signals.write
         self._assembly = Assembly(config.message_limit_bytes)
+        self._receipts = Receipts(clock, self._signals.after_read, self._confirm)
         now = clock.monotonic()
         self._hearts = {
             lane: Heartbeat(config.heartbeat_s, config.heartbeat_timeout_s, now)
             for lane in (Lane.CONTROL, Lane.SIGNALS)
         }
         self._stalled_at: dict[Lane, float | None] = dict.fromkeys(Lane)
-        self._confirming = False  # at the end of this read
         self._stalled_since = dict.fromkeys(Lane, now)
         self._timer: Timer | None = None
         self._probes: dict[bytes, Callable[[], None]] = {}
@@ -310,18 +311,14 @@ class Link:
             )
             self.fail(f"the peer sent an invalid fragment: {error}")
             return
-        if not self._confirming:
-            self._confirming = True
-            self._signals.soon(self._confirm)
         if whole is not None:
             self.frame(self._signals, _SIGNALS, whole)
+        if not self.over:
+            self._receipts.arrived(self._assembly.received_bytes, self._received - self._assembly.completed)
 
-    def _confirm(self) -> None:
-        self._confirming = False
+    def _confirm(self, received_bytes: int) -> None:
         if self._peer_reason is None:
-            self._reply(
-                self._signals, Internal.RECEIVED, self._assembly.received_bytes.to_bytes(8), more=True
-            )
+            self._reply(self._signals, Internal.RECEIVED, received_bytes.to_bytes(8), more=True)
             self._signals.flush()
 
     def _internal(self, connection: Connection, channel: int, payload: bytes) -> None:
@@ -443,6 +440,7 @@ class Link:
             self._timer.cancel()
             self._timer = None
         self._assembly.clear()
+        self._receipts.stop()
         if self._waiting is not None and self.unsent() is None:
             self._waiting.drop()
         # All of it is copied to the transport now, so after an error, only a little is.

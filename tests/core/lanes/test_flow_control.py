@@ -447,7 +447,7 @@ def test_a_sender_goes_on_if_the_peer_never_says_whether_it_needs_the_link(
 
 
 def test_a_peer_that_confirms_no_fragments_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Link, "_confirm", lambda self: None)
+    monkeypatch.setattr(Link, "_confirm", lambda self, received_bytes: None)
 
     async def main() -> None:
         async with pair() as (_, node, sink):
