@@ -113,7 +113,7 @@ class SendQueue:
 
     def add(self, signal: Outgoing) -> None:
         flows = self._flows.get(signal.sender)
-        flow = flows and (flows.get(None) or flows.get(signal.receiver))
+        flow = (flows.get(None) or flows.get(signal.receiver)) if flows else None
         if not flow:
             behind_others = bool(flows) and signal.receiver is None
             if not behind_others and not self.is_large(signal):
