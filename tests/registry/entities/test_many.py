@@ -80,17 +80,21 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
     monkeypatch.setattr(keys, "PARTITIONS", 1)
     count = 200
 
+    def living_objects() -> int:
+        loop: Any = asyncio.get_running_loop()
+        loop.suspended()  # the simulated loop forgets the tasks that are done
+        gc.collect()
+        return len(gc.get_objects())
+
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
             node = await sim.up("n1")
             await node.entity(kind, "first").within(60).call(kind.add)
             gc.unfreeze()
-            gc.collect()
-            before = len(gc.get_objects())
+            before = living_objects()
             for key in range(count):
                 await node.entity(kind, key).call(kind.add)
-            gc.collect()
-            assert len(gc.get_objects()) - before < objects * count
+            assert living_objects() - before < objects * count
             gc.disable()
             try:
                 await sleep(node.runtime.clock, 5.0)
