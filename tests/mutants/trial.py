@@ -8,7 +8,8 @@ from pathlib import Path
 
 from .mutant import ROOT, Group, Mutant
 
-COPIED = ("core", "hashing", "consensus", "registry", "jepsen_like", "quorate", "tests", "pyproject.toml")
+LIBRARY = ("core", "hashing", "consensus", "registry", "jepsen_like", "quorate")
+COPIED = (*LIBRARY, "tests", "pyproject.toml")
 TIMEOUT_S = 300.0
 
 
@@ -24,6 +25,8 @@ class Trial:
                 shutil.copytree(source, copy / name, symlinks=True, ignore=skip)
             else:
                 shutil.copy2(source, copy / name)
+        # Checked by the hash of their source, because two mutants may have both time and size in common.
+        self._python("-m", "compileall", "-q", "--invalidation-mode", "checked-hash", *LIBRARY)
         found = self._python(
             "-c", "import quorate.consensus.raft.raft as m; print(m.__file__)"
         ).stdout.strip()
@@ -61,7 +64,6 @@ class Trial:
         return f"(exit code {done.returncode}) {done.stdout[-200:]}{done.stderr[-200:]}"
 
     def _python(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
-        # No compiled files: they are matched by time and size, and two mutants may have both in common.
         return subprocess.run(
             [sys.executable, "-B", *arguments],
             cwd=self._copy,
