@@ -32,13 +32,13 @@ class Limit:
 
 LIMITS = {
     "local call to a pid": Limit(recorded=2, budget=2),
-    "local call to a singleton": Limit(recorded=18, budget=20),
-    "local call to an entity": Limit(recorded=19, budget=24),
-    "remote call to a pid": Limit(recorded=104, budget=45),
-    "remote call to a singleton": Limit(recorded=122, budget=65),
-    "remote call to an entity": Limit(recorded=124, budget=70),
-    "write of a Durable, one voter": Limit(recorded=842, budget=400),
-    "registration, one voter": Limit(recorded=639, budget=300),
+    "local call to a singleton": Limit(recorded=13, budget=20),
+    "local call to an entity": Limit(recorded=14, budget=24),
+    "remote call to a pid": Limit(recorded=42, budget=45),
+    "remote call to a singleton": Limit(recorded=65, budget=65),
+    "remote call to an entity": Limit(recorded=67, budget=70),
+    "write of a Durable, one voter": Limit(recorded=365, budget=400),
+    "registration, one voter": Limit(recorded=294, budget=300),
 }
 
 

@@ -399,7 +399,7 @@ class _Wire:
         self._contacts = frozenset(contacts)
         self._kept: set[str] = set()
         # Each `StoreChannel` equals the `Channel` of its name.
-        self.send = cast("Callable[..., bool]", node.lowlevel.send_channel)
+        self.send = cast("Callable[..., bool]", links.send)
 
     def linked(self) -> Collection[str]:
         return self._links.connected()

@@ -157,22 +157,22 @@ class Watchers:
 
     def __init__(self) -> None:
         self.closed = False
+        self.count = 0  # of the streams and the callers
         self._streams: dict[bytes, dict[Changes[Any], None]] = {}
         self._lengths: Counter[int] = Counter()  # of the prefixes of all streams
         self._waiting: dict[bytes, dict[asyncio.Event, None]] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._streams or self._waiting)
-
     def add(self, stream: Changes[Any]) -> None:
         self._streams.setdefault(stream.prefix, {})[stream] = None
         self._lengths[len(stream.prefix)] += 1
+        self.count += 1
         if self.closed:
             stream.close()
 
     def remove(self, stream: Changes[Any]) -> None:
         _remove(self._streams, stream.prefix, stream)
         self._lengths -= Counter([len(stream.prefix)])
+        self.count -= 1
 
     def prefixes(self) -> list[bytes]:
         return list(self._streams)
@@ -186,9 +186,11 @@ class Watchers:
         """Gives an event that is set when this key may have changed."""
         changed = asyncio.Event()
         self._waiting.setdefault(key, {})[changed] = None
+        self.count += 1
         try:
             yield changed
         finally:
+            self.count -= 1
             _remove(self._waiting, key, changed)
 
     def changed(self, key: bytes, item: Item, revision: int) -> None:

@@ -76,7 +76,7 @@ class _Watched:
         return ((row.pid, row) for row in rows), self._revision
 
     def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
-        for row in rows if self.watchers else ():
+        for row in rows if self.watchers.count else ():
             for stream in self.watchers.streams(row.key):
                 self._revision += 1
                 stream.push(row.pid, origin.groups.get(row.key, {}).get(row.pid.serial), self._revision)

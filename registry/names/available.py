@@ -231,7 +231,7 @@ class AvailableNames:
                     self._backlog.add(self._resolve, (key,))
             elif key not in origin.names and key in self._held:
                 self._end(self._held.pop(key).claim)
-            if self.watchers:
+            if self.watchers.count:
                 self._revision += 1
                 self.watchers.changed(key, self._first(key), self._revision)
 

@@ -148,7 +148,8 @@ class StrongNames:
     # Registering
 
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
-        asked = self._kept(asked)
+        if asked.metadata is not None:
+            asked = self._kept(asked)
         if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
             with line:
                 return await self._register(key, asked, line, timeout_s, again=False)
@@ -380,7 +381,7 @@ class StrongNames:
                 self.refs.pop(term, None)
             if event.now is None:
                 self._cache.pop(event.key, None)
-            if self.watchers:
+            if self.watchers.count:
                 self.watchers.changed(event.key, event.now, event.revision)
             held = self._held.get(event.key)
             if (

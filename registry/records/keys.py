@@ -118,7 +118,9 @@ def identity_key(kind: str) -> bytes:
 
 def entity_key(partition: bytes, key: bytes) -> bytes:
     """The key of an entity's checkpoint. Raises `TooLarge`."""
-    return _checked(b"%s%s\0%s" % (ENTITIES, partition, key), KEY_LIMIT_BYTES)
+    if len(data := b"%s%s\0%s" % (ENTITIES, partition, key)) > KEY_LIMIT_BYTES:
+        raise _too_long(data, KEY_LIMIT_BYTES)
+    return data
 
 
 def sized(data: bytes) -> bytes:
@@ -137,17 +139,17 @@ def encode_name(name: object) -> bytes:
         data = _TEXT + name.encode() if isinstance(name, str) else _OTHER + canonical(name)
     except UnicodeEncodeError as error:
         raise EncodeError(f"the name {name!r:.100} is not valid text: {error.reason}", "name") from None
-    return _checked(data, _LIMIT_BYTES)
-
-
-def _checked(data: bytes, limit_bytes: int) -> bytes:
-    if len(data) > limit_bytes:
-        raise TooLarge(
-            f"a name of {len(data)} bytes is over the limit of {limit_bytes}; use a shorter name",
-            size_bytes=len(data),
-            limit_bytes=limit_bytes,
-        )
+    if len(data) > _LIMIT_BYTES:
+        raise _too_long(data, _LIMIT_BYTES)
     return data
+
+
+def _too_long(data: bytes, limit_bytes: int) -> TooLarge:
+    return TooLarge(
+        f"a name of {len(data)} bytes is over the limit of {limit_bytes}; use a shorter name",
+        size_bytes=len(data),
+        limit_bytes=limit_bytes,
+    )
 
 
 def encode_prefix(prefix: str, namespace: str = "") -> bytes:

@@ -12,8 +12,7 @@ import pytest
 from quorate import cluster_store
 from quorate.consensus import Put, RaftStore, StoreChannel
 from quorate.consensus.engines.member.store import MemberStore
-from quorate.core import Channel, NodeLost, Peer
-from quorate.core.lowlevel import LowLevel
+from quorate.core import Channel, Links, NodeLost, Peer
 from quorate.jepsen_like import Simulation, simulate
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -30,16 +29,18 @@ class Lane:
         self.most_bytes = 0  # that were on their way from one node to another
         self.on_way = Counter[tuple[str, str]]()
         free_at: dict[tuple[str, str], float] = {}
-        send, receive = LowLevel.send_channel, cluster_store._receive
+        send, receive = Links.send, cluster_store._receive
 
-        def sending(node: LowLevel, peer: str, channel: Channel, payload: bytes) -> bool:
-            way, now = (node.kernel.name, peer), asyncio.get_running_loop().time()
+        def sending(links: Links, peer: str, channel: Channel, payload: bytes) -> bool:
+            if channel not in set(StoreChannel):
+                return send(links, peer, channel, payload)
+            way, now = (links._endpoint.name, peer), asyncio.get_running_loop().time()
             if self.cap_bytes_s is not None and len(payload) > KIB:
                 if now < free_at.get(way, now):
                     self.dropped += 1
                     return False
                 free_at[way] = now + len(payload) / self.cap_bytes_s
-            sent = send(node, peer, channel, payload)
+            sent = send(links, peer, channel, payload)
             self.on_way[way] += sent * len(payload)
             self.most_bytes = max(self.most_bytes, self.on_way[way])
             return sent
@@ -48,7 +49,7 @@ class Lane:
             self.on_way[peer.name, store._name] -= len(data)
             receive(store, channel, peer, data)
 
-        monkeypatch.setattr(LowLevel, "send_channel", sending)
+        monkeypatch.setattr(Links, "send", sending)
         monkeypatch.setattr(cluster_store, "_receive", receiving)
 
 
