@@ -28,12 +28,14 @@ class Batcher(Generic[T, B]):
         start: Callable[[Coroutine[Any, Any, None]], object],
         take: Callable[[deque[T]], B],
         send: Callable[[B], Awaitable[object]],
+        under_way: float = UNDER_WAY,
     ) -> None:
         self.senders = 0  # tasks; each has one batch under way
         self._clock = clock
         self._start = start
         self._take = take
         self._send = send
+        self._under_way = under_way
         self._waiting: deque[T] = deque()
         self._latest: object = None  # the sender that will take new items
         self._overflows = False  # the last batch has left items behind
@@ -65,7 +67,7 @@ class Batcher(Generic[T, B]):
                 batch = self._take(waiting)
                 self._batches += 1
                 self._overflows = bool(waiting)
-                if waiting and self.senders < UNDER_WAY:
+                if waiting and self.senders < self._under_way:
                     self._add_sender()
                 elif waiting and not self._watching:
                     self._watch()

@@ -9,12 +9,13 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Compare, Get, Op, Put, SessionLost, Store, TxnResult
 from quorate.core import Backlog, Clock, EncodeError, TooLarge
 
-from .batcher import Batcher
+from .batcher import UNDER_WAY, Batcher
 
 GROUP_BYTES = 64 * 1024  # of what one group stores
 RESULTS_AT_ONCE = 12  # reported in one turn of the loop, because each may start a singleton
@@ -66,7 +67,7 @@ class TxnGroups:
     ) -> TxnResult:
         """Like `Store.txn`. Raises `SessionLost` if this node's session is not `session` when its turn comes.
 
-        `timeout_s` counts from then on. That is within 0.1 s, unless many groups are waiting.
+        `timeout_s` counts from then on. That is within 0.1 s, unless many urgent groups are waiting.
         """
         branches = tuple(if_), tuple(then), tuple(else_)
         self._unfinished += 1
@@ -83,7 +84,9 @@ class TxnGroups:
     def _new_batcher(self, timeout_s: float | None) -> Batcher[_Txn, list[_Txn]]:
         if len(self._batchers) >= TAKEN_AT_ONCE:  # a program may compute its time limits
             self._batchers = {limit_s: one for limit_s, one in self._batchers.items() if one.senders}
-        batcher = Batcher(self._clock, self._start, self._next, partial(self._send, timeout_s))
+        # Urgent groups overtake other requests, so only some are under way. The others wait in the store, within their time.
+        under_way = UNDER_WAY if self._urgent else inf
+        batcher = Batcher(self._clock, self._start, self._next, partial(self._send, timeout_s), under_way)
         return self._batchers.setdefault(timeout_s, batcher)
 
     def _next(self, waiting: deque[_Txn]) -> list[_Txn]:

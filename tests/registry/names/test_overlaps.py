@@ -8,6 +8,7 @@ import pytest
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import DecodeError, Exports, GenServer, Pid, Process, ProcessNode, sleep
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import ClaimLost, ClaimRegained, NameTaken, NotLocal, Registry
 from quorate.registry.names.registration import key_of
 from tests.registry.names.test_registry import Names
@@ -437,3 +438,18 @@ def test_a_registration_that_hangs_does_not_hold_up_other_names() -> None:
             hanging.cancel()
 
     run(main())
+
+
+def test_without_a_majority_each_of_many_registrations_ends_within_its_time_limit() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3) as sim:
+            node = await sim.up("n2")
+            process = await node.start(GenServer)
+            await node.registry.register("first", process)
+            sim.isolate("n2")
+            asked = [node.registry.register(number, process, timeout_s=0.5) for number in range(3000)]
+            ended = asyncio.gather(*asked, return_exceptions=True)
+            await sim.run_for(0.7)
+            assert all(isinstance(error, NoQuorum | OutcomeUnknown) for error in ended.result())
+
+    simulate(main)
