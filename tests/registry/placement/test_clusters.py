@@ -136,10 +136,11 @@ def test_a_cordoned_node_keeps_its_singletons_and_gets_no_others() -> None:
 def test_a_rolling_deploy_that_starts_each_new_node_first_moves_each_singleton_once() -> None:
     async def main() -> None:
         async with Simulation(seed=5, nodes=7, members=6, exports=[Tally], start=False) as sim:
-            await start(
-                sim, n1={"weight": 0}, n2={"version": "1.9"}, n3={"version": "1.9"}, n4={"version": "1.9"}
-            )
+            await start(sim, n1={"weight": 0}, n2={"version": "1.9"})
             refs = await some(sim, "s", 30)
+            await start(sim, n3={"version": "1.9"}, n4={"version": "1.9"})
+            await sim.run_for(10)
+            assert sorted(Counter(await places(sim, refs)).values()) == [10, 10, 10]
             assert [await ref.call(Tally.add) for ref in refs] == [1] * 30
             Tally.starts.clear()
             for old, new in (("n2", "n5"), ("n3", "n6"), ("n4", "n7")):
