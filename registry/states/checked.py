@@ -76,8 +76,7 @@ class Adapted(CheckedStore):
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self.name = store.name
-        method = getattr(store, "entity_keys", None)
-        self.entity_keys = cast("EntityKeys", method) if callable(method) else None
+        self.entity_keys = cast("EntityKeys | None", _optional(store, "entity_keys", ("save", "load")))
 
     async def fence(self, owner: bytes) -> Fence | None:
         return await self._store.fence(owner)
@@ -110,10 +109,33 @@ class Adapted(CheckedStore):
     async def close(self) -> None:
         """The store belongs to the user."""
 
+    async def accept_losses(self) -> None:
+        if isinstance(self._store, CheckedStore):
+            await self._store.accept_losses()
+
+
+def checked(store: StateStore) -> CheckedStore:
+    """A subclass of a built-in store that overrides `save` or `load` is used by those, like any other store of a user."""
+    direct = _optional(store, "write", ("save",)) and _optional(store, "read", ("load",))
+    return store if direct and isinstance(store, CheckedStore) else Adapted(store)
+
 
 def save_all_of(store: StateStore) -> SaveAll | None:
-    method = getattr(store, "save_all", None)
-    return cast("SaveAll", method) if callable(method) else None
+    return cast("SaveAll | None", _optional(store, "save_all", ("save", "write")))
+
+
+def _optional(store: StateStore, name: str, bypassed: Sequence[str]) -> object:
+    """An optional method, or None if it may know nothing of what the methods `bypassed` do, such as encrypting.
+
+    That is so if a wrapper only forwards it, or if a subclass or the instance overrides one of those.
+    """
+    overridden = set[str](getattr(store, "__dict__", ()))
+    for kind in type(store).__mro__:
+        if name in vars(kind):
+            method = getattr(store, name, None)
+            return method if callable(method) and overridden.isdisjoint(bypassed) else None
+        overridden.update(vars(kind))
+    return None
 
 
 def must_exist(changes: Changes, since: Fence) -> bool:

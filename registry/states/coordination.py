@@ -6,6 +6,7 @@
 A change is computed from this node's copy, and its only guard is that the head is unchanged. That is enough, because:
 
 * Each write changes the head, unless it is in a batch and only replaces small buckets. Most are like that, and cost one put.
+  None is while a member knows only version 1 of `buckets.py`: its `delete` would not notice a late write that brings a bucket back.
 * An owner begins by changing the head, and makes one write at a time. A node's copy has all that node's confirmed writes.
 * After a batch whose outcome is unknown, the head is changed before the copy is read again. The batch cannot take effect any more then.
 """
@@ -25,6 +26,9 @@ from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
 
 REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
+REMINDERS = (
+    b"r"  # begins their owners. They get no rows, because an old node would silently deliver none of them
+)
 
 
 class CoordinationStates:
@@ -63,9 +67,9 @@ class CoordinationStates:
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         """See `StateStore`."""
         changes: list[Guarded | None] = []
-        room_bytes = REWRITTEN_BYTES
+        room_bytes, all_new = REWRITTEN_BYTES, self.readable() >= buckets.VERSION
         for write in writes:
-            change = self._guarded(write) if room_bytes > 0 else None
+            change = self._guarded(write, all_new=all_new) if room_bytes > 0 else None
             changes.append(change)
             if change is not None:
                 room_bytes -= change.size_bytes
@@ -75,14 +79,14 @@ class CoordinationStates:
             self._in_doubt.update(write.owner for write in writes)
             raise
 
-    def _guarded(self, write: StateWrite) -> Guarded | None:
+    def _guarded(self, write: StateWrite, *, all_new: bool) -> Guarded | None:
         """The change for a batch. None if it may have to be refused, or has to wait."""
         head, text = _head(write.owner), write.fence.text().encode()
         item = self._store.peek(head).value
         if item is None or item.value > text or write.owner in self._in_doubt:
             return None
         ops: list[Op] = []
-        keeps_head = True
+        keeps_head = all_new
         for key, changes in write.states.items():
             try:
                 own, only_replaces = self._changed(buckets.by_bucket(head + sized(key), changes), rows=True)
@@ -110,7 +114,7 @@ class CoordinationStates:
             if not refused:
                 then.append(Put(head, fence.text().encode()))
                 if changes and owner not in self._in_doubt and item == self._store.peek(head).value:
-                    ops, whole = self._next_step(touched)
+                    ops, whole = self._next_step(touched, rows=not owner.startswith(REMINDERS))
                     then += ops
             guard = unchanged(head, item.mod_revision if item else 0)
             try:
@@ -141,11 +145,11 @@ class CoordinationStates:
             ops += by_rows or buckets.rewritten(path, records, own)
         return ops, only_replaces
 
-    def _next_step(self, touched: Touched) -> tuple[list[Op], bool]:
+    def _next_step(self, touched: Touched, *, rows: bool) -> tuple[list[Op], bool]:
         """The operations for these changes, and True. If they may be too many: those that fold a bucket first, and False."""
         records = {path: len(self._store.peek_range(path).value) or 1 for path in touched}
         parts = sum(map(len, touched.values()))
-        rows = parts <= ROWS_LIMIT
+        rows = rows and parts <= ROWS_LIMIT
         if sum(records.values()) + (parts if rows else 0) < OPS_LIMIT:
             return self._changed(touched, rows=rows)[0], True
         return self._folded(max(records, key=records.__getitem__)), False
@@ -154,15 +158,17 @@ class CoordinationStates:
         records = self._store.peek_range(path).value
         return buckets.rewritten(path, records, {}) if len(records) > 1 else []
 
-    async def fold_rows(self) -> None:
-        """Take all states back to version 1 of their format, whoever owns them. Raises `StoreError`."""
-        after = PARTS
+    async def fold_rows(self) -> bool:
+        """Take all states back to version 1 of their format, whoever owns them. Returns whether any had rows. Raises `StoreError`."""
+        after, found = PARTS, False
         while records := await self._store.page(PARTS, after, KEYS_AT_ONCE):
             after = records[-1].key
             for row in records:
                 if row.value.startswith(ROW):
+                    found = True
                     await self._fold(row)
             await asyncio.sleep(0)
+        return found
 
     async def _fold(self, row: KeyValue) -> None:
         head = row.key[: _end(row.key, len(PARTS))]
@@ -173,12 +179,13 @@ class CoordinationStates:
     async def delete(self, owner: bytes, fence: Fence) -> None:
         head = _head(owner)
         while items := await self._store.range(head):
-            if (last := fence_in(items[0])) is not None and last > fence:
+            item = items[0] if items[0].key == head else None  # an old node may have left a bucket behind
+            if (last := fence_in(item)) is not None and last > fence:
                 raise stale(self, fence)
-            some: list[Op] = [Delete(item.key) for item in items[1 - OPS_LIMIT :]]  # the fence goes last
+            some: list[Op] = [Delete(one.key) for one in items[1 - OPS_LIMIT :]]  # the fence goes last
             if len(some) < len(items):  # a late write must not bring a bucket back
                 some.append(Put(head, fence.text().encode()))
-            await self._store.txn([unchanged(head, items[0].mod_revision)], some)
+            await self._store.txn([unchanged(head, item.mod_revision if item else 0)], some)
         self._in_doubt.discard(owner)
 
     async def close(self) -> None:

@@ -44,8 +44,8 @@ from quorate.registry.records.batcher import Batcher
 from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .checked import Adapted, CheckedStore, save_all_of
-from .coordination import CoordinationStates
+from .checked import Adapted, CheckedStore, checked, save_all_of
+from .coordination import REMINDERS, CoordinationStates
 from .key_index import KeyIndex, indexed_keys
 from .port import Changes, Erasure, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
@@ -82,7 +82,7 @@ class Loaded:
 
 def reminders_of(name: bytes) -> bytes:
     """The owner under which the coordination store keeps reminders. No encoded name begins like it."""
-    return b"r" + name
+    return REMINDERS + name
 
 
 class Stores:
@@ -109,7 +109,7 @@ class Stores:
         if isinstance(states, VoterStates):
             self.states = states
         elif states is not None:
-            self.states = database = states if isinstance(states, CheckedStore) else Adapted(states)
+            self.states = database = checked(states)
             self.tenancy = Tenancy(database, store, clock, task)
         save_all = save_all_of(self.reminders if states is None else states)
         self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))

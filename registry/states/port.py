@@ -71,6 +71,9 @@ class StateStore(Protocol):
     It stores each write atomically and durably, if its owner has a fence from `write.since` to `write.fence`. It returns which writes it
     has stored. It may leave out any write, and should if that would wait for a lock. Those must have had no effect, and are made again
     by `save`, as are all after an exception.
+
+    Neither method is used if `__getattr__` supplies it, or if it is inherited by a class that overrides `save` (for `entity_keys`, also
+    `load`). Such a class has to define it again.
     """
 
     @property

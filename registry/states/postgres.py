@@ -90,13 +90,15 @@ INSERT INTO quorate_parts SELECT $1, $2, part, value FROM changes WHERE value IS
 ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
 """
 # The owners are $1 to $3, and each change names its owner by its place there. A fence that another transaction has locked is left out,
-# so two batches cannot deadlock, and none waits. So is one that has changed since the snapshot, which has another ctid.
+# so two batches cannot deadlock. So is one that has changed since the snapshot, which has another ctid. A locked part cannot be left
+# out like that, so it fails the statement after a short wait. That limit is set before the owners are read, and so before any row is locked.
 # The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
 # small batch anew.
 SAVE_ALL = f"""
 WITH locked AS MATERIALIZED (
-    SELECT * FROM unnest((SELECT $1::bytea[]), (SELECT $2::text[]), (SELECT $3::text[]))
-    WITH ORDINALITY AS given (owner, fence, since, place), LATERAL (
+    SELECT * FROM unnest(
+        (SELECT $1::bytea[] FROM set_config('lock_timeout', '50ms', true)), (SELECT $2::text[]), (SELECT $3::text[])
+    ) WITH ORDINALITY AS given (owner, fence, since, place), LATERAL (
         SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
         AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
     ) AS stored
@@ -184,8 +186,8 @@ class PostgresStates(CheckedStore):
             statement = _save_all(self._schema, deletes=None in columns[-1])
             try:
                 raised = set(await connection.fetchval(statement, *columns))
-            except (asyncpg.SerializationError, asyncpg.DeadlockDetectedError):
-                raised = set()  # the server's default isolation level is higher than that of `write`
+            except (asyncpg.LockNotAvailableError, asyncpg.SerializationError, asyncpg.DeadlockDetectedError):
+                raised = set()  # a part is locked, or the default isolation level is above that of `write`
         return [place in raised for place in range(1, len(writes) + 1)]
 
     async def delete(self, owner: bytes, fence: Fence) -> None:

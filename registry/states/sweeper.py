@@ -84,17 +84,22 @@ class Sweeper:
     async def _fold_for_old_members(self) -> None:
         """Owners add no rows once they know of such a member. The later rounds find those that were under way then."""
         states, clock = self._stores.reminders, self._stores.clock
-        pause_s, due = FOLD_S, 0.0
+        pause_s, due, reported = FOLD_S, 0.0, False
         while self._members is not None:
             began = clock.monotonic()
             await sleep(clock, FOLD_S)  # the directory follows the store in slices
             if not 0 < states.readable() < buckets.VERSION:
                 if self._members_at <= began:
                     break
-                pause_s, due = FOLD_S, 0.0
+                pause_s, due, reported = FOLD_S, 0.0, False
             elif clock.monotonic() >= due:
                 with suppress(StoreError):
-                    await states.fold_rows()
+                    found = await states.fold_rows()
+                    if not found and not reported:
+                        log.info(
+                            "all stored states are in the format of the second release, and stay so while it runs on a member"
+                        )
+                    reported = not found
                     pause_s = min(4 * pause_s, MAX_FOLD_S)
                     due = clock.monotonic() + pause_s
         self._folds = False

@@ -235,6 +235,27 @@ MUTANTS = (
         first="states/test_buckets.py::test_while_a_member_cannot_read_rows_there_are_none",
     ),
     Mutant(
+        "rows written for reminders",
+        "states/coordination.py",
+        "rows=not owner.startswith(REMINDERS)",
+        "rows=True",
+        first="states/test_buckets.py::test_reminders_get_no_rows",
+    ),
+    Mutant(
+        "a batch that an old node's deletion does not notice",
+        "states/coordination.py",
+        "keeps_head = all_new",
+        "keeps_head = True",
+        first="states/test_stores.py::test_a_late_batch_leaves_nothing_behind_when_an_old_node_deletes_its_owner[True]",
+    ),
+    Mutant(
+        "a batch that bypasses the `save` of a subclass",
+        "states/checked.py",
+        " and overridden.isdisjoint(bypassed)",
+        "",
+        first="states/test_batches.py::test_no_optional_method_bypasses_a_store_that_changes_what_it_saves[Compressing]",
+    ),
+    Mutant(
         "a fold that leaves its rows",
         "states/buckets.py",
         "in records[1:]]",

@@ -1,6 +1,7 @@
 """The saves of a node share commits, and each has its own result."""
 
 import asyncio
+import zlib
 from collections.abc import Sequence
 from types import NoneType
 from typing import Any
@@ -10,6 +11,8 @@ import pytest
 from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, raises, reentrant
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
+from quorate.registry.states.checked import Adapted, checked, save_all_of
+from quorate.registry.states.postgres import PostgresStates
 
 from .support import Database, cluster, kill_owner
 
@@ -177,3 +180,96 @@ def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> N
             assert await ref.call(Counter.read) == {"n": 2}
 
     simulate(main)
+
+
+class Compressing(Batching):
+    async def save(self, owner: bytes, key: bytes, fence: Any, changes: Any) -> None:
+        packed = {part: value and zlib.compress(value) for part, value in changes.items()}
+        await Batching.save(self, owner, key, fence, packed)
+
+    async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        parts = await Batching.load(self, owner, key)
+        return {part: zlib.decompress(value) for part, value in parts.items()}
+
+
+class Forwarding:
+    save, load = Compressing.save, Compressing.load
+
+    def __init__(self) -> None:
+        self._inner = Batching()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    name, fence, delete, close = Database.name, Database.fence, Database.delete, Database.close
+
+
+def patched() -> Any:
+    store: Any = Batching()
+    store.save, store.load = Compressing.save.__get__(store), Compressing.load.__get__(store)
+    return store
+
+
+@pytest.mark.parametrize("make", [Compressing, Forwarding, patched])
+def test_no_optional_method_bypasses_a_store_that_changes_what_it_saves(make: Any) -> None:
+    async def main() -> None:
+        async with cluster(Counter, states=make()) as sim:
+            ref = (await sim.node("n1").singleton(Name(Counter, "x"))).within(30)
+            await ref.call(Counter.put, n=7)
+            await kill_owner(sim)
+            assert await ref.call(Counter.read) == {"n": 7}
+
+    simulate(main)
+    assert Adapted(make()).entity_keys is None
+
+
+def test_a_subclass_has_batches_unless_they_would_bypass_it() -> None:
+    def batches(base: type, *overridden: str) -> bool:
+        kind: Any = type("Derived", (base,), {name: getattr(base, name) for name in overridden})
+        return save_all_of(kind("postgresql://app@127.0.0.1/app")) is not None
+
+    assert batches(PostgresStates, "close") and batches(PostgresStates, "write", "save_all")
+    assert not batches(PostgresStates, "write")
+
+
+def test_an_owner_that_waits_for_a_lock_spoils_only_one_batch() -> None:
+    class Locking(Batching):
+        locked = b""
+
+        async def save(self, owner: bytes, key: bytes, fence: Any, changes: Any) -> None:
+            if owner == self.locked:
+                await asyncio.Event().wait()
+            await super().save(owner, key, fence, changes)
+
+        async def save_all(self, writes: Sequence[StateWrite]) -> list[bool]:
+            if all(write.owner != self.locked for write in writes):
+                return await super().save_all(writes)
+            spoiled.append(len(writes))
+            return [False] * len(writes)
+
+        entity_keys = Batching.entity_keys
+
+    async def main() -> None:
+        async with cluster(Counter, states=(database := Locking()), nodes=2) as sim:
+            refs = await started(sim, [*neighbours(), -1, -2])
+            database.locked = next(
+                owner for owner, key in database.parts if key == encode_name(neighbours()[0])
+            )
+            waiting = list[Any]()
+            for n in range(1, 5):
+                waiting += [asyncio.ensure_future(ref.call(Counter.put, n=n)) for ref in refs[:2]]
+                await asyncio.gather(*(ref.call(Counter.put, n=n) for ref in refs[2:]))
+                await sim.run_for(4)
+            assert len(spoiled) == 1 and not any(call.done() for call in waiting)
+            database.locked = b""
+            await asyncio.gather(*waiting)
+
+    spoiled: list[int] = []
+    simulate(main)
+
+
+@pytest.mark.parametrize("method", ["save", "load", "write", "read", "close"])
+def test_a_subclass_of_a_built_in_store_is_used_by_the_methods_that_it_overrides(method: str) -> None:
+    kind: Any = type("Derived", (PostgresStates,), {method: getattr(PostgresStates, method)})
+    store = kind("postgresql://app@127.0.0.1/app")
+    assert isinstance(checked(store), Adapted) == (method in ("save", "load"))

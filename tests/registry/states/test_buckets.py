@@ -34,6 +34,11 @@ class Rows(Durable):
     def get(self, key: int) -> Any:
         return self.state["rows"][key]
 
+    async def plan(self, text: str) -> None:
+        await self.set_reminder(self.ring, text, after_s=60)
+
+    def ring(self, text: str) -> None: ...
+
 
 def rows_on(node: Node) -> list[KeyValue]:
     return [one for one in node.store.peek_range(PARTS).value if one.value.startswith(buckets.ROW)]
@@ -60,7 +65,23 @@ def test_a_change_of_one_row_writes_that_row() -> None:
     simulate(main)
 
 
-def test_while_a_member_cannot_read_rows_there_are_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reminders_get_no_rows() -> None:
+    async def main() -> None:
+        async with cluster(Rows) as sim:
+            ref = await filled(sim)
+            for text in ("x" * 2000, "short"):
+                await ref.call(Rows.plan, text)
+            await sim.run_for(1)
+            assert rows_on(sim.node("n1")) == []
+
+    simulate(main)
+
+
+def test_while_a_member_cannot_read_rows_there_are_none(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "quorate.registry")
+
     async def main() -> None:
         async with cluster(Rows) as sim:
             ref = await filled(sim)
@@ -76,6 +97,8 @@ def test_while_a_member_cannot_read_rows_there_are_none(monkeypatch: pytest.Monk
             await ref.call(Rows.put, 8, "after")
             await sim.run_for(0.1)
             assert rows_on(sim.node("n1")) == []
+            await sim.run_for(30)
+            assert caplog.text.count("in the format of the second release") == len(sim.names)
             await kill_owner(sim)
             assert [await ref.call(Rows.get, key) for key in (7, 8)] == ["before", "after"]
 

@@ -14,8 +14,9 @@ import asyncpg
 import pytest
 
 from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore, StateWrite
-from quorate.consensus import OutcomeUnknown
+from quorate.consensus import Delete, OutcomeUnknown, unchanged
 from quorate.registry import state_store
+from quorate.registry.records.keys import PARTS
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.states.coordination import CoordinationStates
 from quorate.registry.states.journal import RECORDS
@@ -278,3 +279,59 @@ def test_a_batch_in_postgres_waits_for_no_lock() -> None:
 
     with new_store("postgres") as address:
         run(main(str(address)))
+
+
+@pytest.mark.parametrize("value", [b"1", None], ids=["changed", "deleted"])
+def test_a_batch_in_postgres_gives_up_at_a_locked_part(address: str | None, value: bytes | None) -> None:
+    if not str(address).startswith("postgres"):
+        pytest.skip("only PostgreSQL locks rows")
+
+    async def main() -> None:
+        async with opened(address) as found, AsyncExitStack() as stack:
+            store, owners, since = cast("Any", found), [uuid4().bytes, uuid4().bytes], Fence(0, 1, 0)
+            for owner in owners:
+                await store.save(owner, b"", since, {})
+                await store.save(owner, b"", since, {b"p": b"0"})
+            other = await asyncpg.connect(address, statement_cache_size=0)
+            stack.push_async_callback(other.close)
+            await other.execute(
+                f"BEGIN; SELECT FROM quorate_parts WHERE owner = '\\x{owners[0].hex()}' FOR UPDATE"
+            )
+            writes = [StateWrite(one, Fence(0, 1, 1), since, {b"": {b"p": value}}) for one in owners]
+            for _ in range(7):  # the server changes to a generic plan after five
+                assert await asyncio.wait_for(store.save_all(writes), 5) == [False, False]
+            assert [await store.read(one, b"") for one in owners] == [(since, {b"p": b"0"})] * 2
+            assert await store.save_all(writes[1:]) == [True]
+            async with store._connection() as connection:
+                assert await connection.fetchval("SHOW lock_timeout") == "0"
+
+    run(main())
+
+
+@pytest.mark.parametrize("old_member", [True, False])
+def test_a_late_batch_leaves_nothing_behind_when_an_old_node_deletes_its_owner(old_member: bool) -> None:
+    """That release deletes in steps, of which only the last changes the head. It may have joined after the batch was sent."""
+
+    async def main() -> None:
+        async with opened(None) as found:
+            store, since = cast("Any", found), Fence(0, 1, 0)
+            store.readable = lambda: 1 if old_member else 2
+            await store.save(b"o", b"", since, {})
+            await store.save(b"o", b"k", since, {b"a": b"0"})
+            head, bucket = await store._store.range(PARTS)
+            late = store._store.txn
+
+            async def between_the_steps(*branches: Any, **options: Any) -> Any:
+                guard = [unchanged(head.key, head.mod_revision)]
+                await late(guard, [Delete(bucket.key)])
+                result = await late(*branches, **options)
+                assert (await late(guard, [Delete(head.key)])).succeeded != old_member
+                return result
+
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(store._store, "txn", between_the_steps)
+                await store.save_all([StateWrite(b"o", Fence(0, 1, 1), since, {b"k": {b"a": b"1"}})])
+            await store.delete(b"o", Fence(0, 2, 0))
+            assert not await store._store.range(PARTS)
+
+    run(main())
