@@ -16,6 +16,7 @@ from quorate.core.errors import (
 )
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.timers import check_delay
+from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.tracing import Tracer
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
@@ -109,21 +110,28 @@ _OVER = cast("asyncio.Future[Any]", _Over())
 class PendingCall:
     """The caller's side of a call. Its future is resolved once."""
 
-    __slots__ = ("forget", "future", "method", "target")
+    __slots__ = ("forget", "future", "method", "target", "waiter")
 
     def __init__(self, future: "asyncio.Future[Any]", method: str, target: object) -> None:
         self.future = future
         self.method = method
         self.target = target
         self.forget: Callable[[], object] | None = None  # removes a call to another node from its table
+        self.waiter: tuple[dict[int, PendingCall], int] | None = None  # `Deadlines.waking`, and its key there
 
     def reply(self, value: object) -> None:
         if not self.future.done():
             self.future.set_result(value)
+            if self.waiter is not None:
+                waking, serial = self.waiter
+                waking[serial] = self
 
     def fail(self, error: Exception) -> None:
         if not self.future.done():
             self.future.set_exception(error)
+            if self.waiter is not None:
+                waking, serial = self.waiter
+                waking[serial] = self
 
     def close(self) -> None:
         """Drop the future and the call's number, because the caller has stopped waiting without a result.
@@ -156,12 +164,14 @@ class Deadlines:
     is kept for later calls, unless there are many different timeouts (because a program computes them).
     """
 
-    __slots__ = ("_clock", "_timers", "_waiting")
+    __slots__ = ("_clock", "_timers", "_waiting", "waking")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._waiting: dict[float, dict[PendingCall, float]] = {}
         self._timers: dict[float, Timer] = {}
+        self.waking: dict[int, PendingCall] = {}
+        """By serial, the processes with a reply that their code has not seen yet. Each has its latest such call."""
 
     def __len__(self) -> int:
         return sum(len(waiting) for waiting in self._waiting.values())
@@ -177,6 +187,8 @@ class Deadlines:
             if timeout_s not in self._timers:
                 self._start_timer(timeout_s)
             self._waiting[timeout_s][call] = self._clock.monotonic() + timeout_s
+        if (pid := CURRENT_PID.get()) is not None:
+            call.waiter = self.waking, pid.serial
         try:
             if begin is not None:
                 begin(call)
@@ -187,6 +199,8 @@ class Deadlines:
             call.close()
             raise
         finally:
+            if pid is not None and self.waking.get(pid.serial) is call:
+                del self.waking[pid.serial]
             if timeout_s is not None and (waiting := self._waiting.get(timeout_s)) is not None:
                 waiting.pop(call, None)
                 if not waiting and len(self._waiting) > LENGTHS_LIMIT:

@@ -234,7 +234,8 @@ class Cell:
     def serve(self, request: Request) -> bool:
         """Begin a call from another node in the turn in which it has arrived. Its caller gets the reply as usual.
 
-        If the process is not idle, returns False, and nothing has happened. Call this outside of all processes.
+        Returns False if the process is not idle, or has yet to see a reply. Then the call has not begun, and belongs in
+        the mailbox. Call this outside of all processes.
         """
         return False
 

@@ -1,7 +1,7 @@
 """Handles calls to idle servers synchronously in the caller's turn of the event loop, or in the turn in which they arrive.
 
 This makes a call cheap: it needs no queue and no wake-up, and a future only if the method has to wait. A call
-never overtakes a waiting message. The method runs in its own process's context, and an `async def` method
+never overtakes a waiting message or reply. The method runs in its own process's context, and an `async def` method
 also in its own task. (In a `def` method, `asyncio.current_task()` is the caller's task.)
 """
 
@@ -126,6 +126,10 @@ class InlineServerCell(ServerCell):
         ):
             return False
         self.scheduled, self._budget = True, 0
+        if self.pid.serial in self.kernel.deadlines.waking:
+            # An earlier reply comes first. A turn of the run queue may already be ahead of the task that waits for it.
+            scheduler.loop.call_soon(scheduler.requeue, self)
+            return False
         scheduler.inline_budget -= 1
         tick = scheduler.monitor.tick
         try:

@@ -25,6 +25,13 @@ ARRIVAL = "distribution/test_calls_on_arrival.py::test_"
 
 INLINE_CALLS = (
     Mutant(
+        "a call on arrival overtakes a reply",
+        "servers/inline_cell.py",
+        "        if self.pid.serial in self.kernel.deadlines.waking:\n",
+        "        if False:\n",
+        first=ARRIVAL + "a_call_does_not_overtake_a_reply[simulation-False-note]",
+    ),
+    Mutant(
         "a call on arrival is handled by a server at work",
         "servers/inline_cell.py",
         "            or self.scheduled\n",

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.core import GenServer, NoProcess, ProcessConfig, ProcessNode, Ref, RemoteError
+from quorate.core import GenServer, NoProcess, ProcessConfig, ProcessNode, Ref, RemoteError, reentrant
 from tests.core.conftest import Play
 from tests.core.nodes import World
 
@@ -25,6 +25,15 @@ class Diary(GenServer):
         self.notes.append(what)
         await asyncio.sleep(0)
         return self.note(what)
+
+    @reentrant
+    async def note_reply(self, other: "Ref[Diary]", method: str) -> None:
+        try:
+            await (other.call(Diary.crash) if method == "crash" else other.call(Diary.note, 0))
+        except RemoteError:
+            self.notes.append("crash")
+        else:
+            self.notes.append("note")
 
     def crash(self) -> None:
         raise ValueError("on purpose")
@@ -77,6 +86,40 @@ def test_a_call_does_not_overtake_a_cast(play: Play) -> None:
         await stage.arrive()
         await call
         assert stage.notes == [1, 2]
+
+    play.two(main)
+
+
+@pytest.mark.parametrize("method", ["note", "crash"])
+@pytest.mark.parametrize("queue_is_ahead", [False, True])
+def test_a_call_does_not_overtake_a_reply(play: Play, method: str, queue_is_ahead: bool) -> None:
+    async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
+        other, third = await a.start(Diary, []), await b.start(Diary, [])
+        stage = await Stage().set_up(a, b, world)
+        stage.here.cast(Diary.note_reply, b.ref(other.pid, Diary), method)
+        await world.settle()
+        call = asyncio.create_task(stage.ref.call(Diary.note, 1))
+        await world.settle()
+        if queue_is_ahead:
+            third.cast(Diary.note, 0)
+        world.resume(a, b)
+        await call
+        assert stage.notes == [method, 1]
+        assert not b.kernel.deadlines.waking
+
+    play.two(main)
+
+
+def test_a_reply_to_another_process_does_not_delay_a_call(play: Play) -> None:
+    async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
+        other, third = await a.start(Diary, []), await b.start(Diary, [])
+        stage = await Stage().set_up(a, b, world)
+        third.cast(Diary.note_reply, b.ref(other.pid, Diary), "note")
+        await world.settle()
+        call = asyncio.create_task(stage.ref.call(Diary.note, 1))
+        await stage.arrive()
+        assert stage.notes == [1]
+        await call
 
     play.two(main)
 
