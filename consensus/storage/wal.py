@@ -19,6 +19,7 @@ from contextvars import Context
 from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState
 from quorate.core import Disk, File, TooLarge
+from quorate.core.runtime.real_disk import sync_starter
 
 from .log_end import PATH as LOG_END
 from .log_end import LogEnd, encode_mark, write_log_end
@@ -343,7 +344,7 @@ class Wal:
         """Raises `OSError`, `DiskFailed`."""
         path = segment_path(header.number)
         file = self._file = await self._disk.create(path)
-        self._begin_sync = getattr(file, "start_sync", self._sync_in_task)
+        self._begin_sync = sync_starter(file) or self._sync_in_task
         start = encode_start(self._dir_id, header)
         file.append(start)
         await file.sync()

@@ -280,6 +280,16 @@ class RealFile:
             self._done += 1
 
 
+def sync_starter(file: File) -> Callable[[Done], None] | None:
+    """The `start_sync` of a file, if that does all that its `sync` does. A user's wrapper, subclass or patch may do more."""
+    if type(file) is RealFile and getattr(file.sync, "__func__", None) is _OWN_SYNC:
+        return file.start_sync
+    return None
+
+
+_OWN_SYNC = RealFile.sync
+
+
 class RealDirectoryLock:
     """An advisory lock on the file `lock`. The operating system releases it when the process and its guards have ended."""
 

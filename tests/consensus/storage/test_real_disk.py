@@ -16,7 +16,7 @@ import uvloop
 from quorate.consensus.errors import DataDirInUse, DiskFailed
 from quorate.consensus.raft.types import HardState
 from quorate.core.runtime.real import file_mode
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.runtime.real_disk import RealDisk, RealFile
 from tests.support import run
 
 from .model import NODE, Entry, batch, open_storage, snapshot_of, state_of
@@ -66,6 +66,43 @@ def test_a_failed_sync_of_a_real_file_ends_the_log(tmp_path: Path, monkeypatch: 
             opened.storage.start_sync(told.set_result)
             assert "Input/output error" in str(await told)
         with pytest.raises(DiskFailed):
+            await opened.storage.sync()
+        await opened.close()
+        disk.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("kind", ["wrapper", "subclass", "patched file", "patched class"])
+def test_the_log_uses_the_sync_that_a_user_has_given_a_file(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broken = False
+
+    async def sync(*_: object) -> None:
+        if broken:
+            raise OSError(errno.EIO, "on purpose")
+
+    class Disk(RealDisk):
+        async def create(self, path: str) -> Any:
+            file = await super().create(path)
+            if kind == "wrapper":
+                return type(
+                    "Wrapper", (), {"sync": sync, "__getattr__": lambda _, name: getattr(file, name)}
+                )()
+            if kind == "subclass":
+                file.__class__ = type("Subclass", (RealFile,), {"sync": sync})
+            else:
+                monkeypatch.setattr(file if kind == "patched file" else RealFile, "sync", sync)
+            return file
+
+    async def main() -> None:
+        nonlocal broken
+        disk = Disk(tmp_path / "data")
+        opened = await open_storage(disk)
+        broken = True
+        opened.storage.write(entries=batch(1, LOG[:1]))
+        with pytest.raises(DiskFailed, match="on purpose"):
             await opened.storage.sync()
         await opened.close()
         disk.close()
