@@ -135,7 +135,8 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         # Only uvloop's does. That of asyncio joins the pieces, or, in early releases of 3.12, never pauses the writer.
-        self._gathers = not isinstance(transport, asyncio.Transport)
+        # A user's wrapper or subclass may depend on seeing each `write`.
+        self._gathers = type(transport).__module__ == "uvloop.loop"
         self._owner.connection_opened(self)
         if self._closing:  # closed before the transport was connected, or by the owner just now
             self._transport.abort()

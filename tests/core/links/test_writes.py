@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
 import pytest
 
 from quorate.core.lanes.rate import Rate
 from quorate.core.links.config import LinkConfig
+from quorate.core.links.connection import Connection
 from quorate.core.links.link import Peer
 from quorate.core.values.frames import FRAMES_AT_ONCE, Channel, Lane
 from quorate.core.values.packing import pack
@@ -95,6 +97,35 @@ def test_a_signal_that_is_sent_during_a_read_does_not_overtake_a_queued_one(loop
             link._signals.data_received(b"\0\0\0\0\x10")
             talk.say()
             await talk.answer()
+
+    run_on(loop, main())
+
+
+@both_loops
+def test_all_bytes_go_through_the_write_of_a_wrapped_transport(
+    loop: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes: list[int] = []
+
+    class Counting:
+        def __init__(self, inner: asyncio.Transport) -> None:
+            self._inner = inner
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._inner, name)
+
+        def write(self, data: bytes) -> None:
+            sizes.append(len(data))
+            self._inner.write(data)
+
+    made: Any = Connection.connection_made
+    monkeypatch.setattr(Connection, "connection_made", lambda self, inner: made(self, Counting(inner)))
+
+    async def main() -> None:
+        async with dialogue() as talk:
+            talk.say(size=500_000)
+            await talk.answer()
+            assert sum(sizes) > 500_000
 
     run_on(loop, main())
 
