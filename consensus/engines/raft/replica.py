@@ -122,6 +122,7 @@ class Replica:
         self._snapshot_after_bytes = snapshot_after_bytes
         self._random = random
         self._snapshot_due_bytes = self._draw_snapshot_bytes()
+        self._snapshot_due_at = 0  # the index that a snapshot waits for, if one is due
         self._loop = asyncio.get_running_loop()
         self._proposals: list[tuple[bytes, Refused]] = []
         self._reads = ReadIndexes(raft, lambda: self.leader)
@@ -439,8 +440,13 @@ class Replica:
         if self._ready_term != self._applier.term and self.ready_to_lead():
             self._ready_term = self._applier.term
             self._listener.on_leadership()
-        if not self._snapshotting and self._storage.bytes_since_snapshot >= self._snapshot_due_bytes:
-            self._snapshotting = True
+        if self._snapshotting or self._storage.bytes_since_snapshot < self._snapshot_due_bytes:
+            self._snapshot_due_at = 0
+            return
+        # The snapshot has to cover the entries that have made it due. They may not be applied yet.
+        self._snapshot_due_at = min(self._snapshot_due_at or self.raft.last_index, self.raft.last_index)
+        if applied[-1].index >= self._snapshot_due_at:
+            self._snapshotting, self._snapshot_due_at = True, 0
             self._start(self._snapshot)
 
     # Time

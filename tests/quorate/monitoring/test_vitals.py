@@ -71,6 +71,7 @@ def test_the_sizes_are_those_of_the_files_also_after_a_restart() -> None:
                 assert vitals.log_bytes == size_of(sim, "log/")
                 (newest,) = (path for path in sim.disk("n1").files() if path.endswith(".snapshot"))
                 assert vitals.snapshot_bytes == pytest.approx(len(sim.disk("n1").content(newest)), abs=200)
+                assert (vitals.snapshot_bytes or 0) > 30_000, "it covers the entry that has made it due"
                 assert 0 < (vitals.snapshot_index or 0) <= (vitals.applied_index or 0) == vitals.commit_index
                 assert vitals.memory_bytes is None
                 sim.kill("n1")
