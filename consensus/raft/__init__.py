@@ -54,6 +54,8 @@ Deviations from the paper and the dissertation
   `INDEX_LEAD_LIMIT`.
 * After several terms without a leader, the election timeout grows up to fourfold, so that votes on slow disks arrive in time.
   It also grows when pre-votes arrive too late, as on a slow network.
+* At the longest timeout, of two replicas whose pre-votes cross, one gives way, once per term: the one with the older log, or
+  else the higher id. On a slow network, they would otherwise split the votes in about every second term.
 * A leader steps down if its own disk completes nothing for `DISK_PATIENCE` election timeouts. It could commit with
   the disks of the others, but it applies only what is durable here. A replica whose term is not durable does not
   campaign.

@@ -49,6 +49,7 @@ class Raft(Core):
         self._campaigned_at = now
         # Terms since it has last heard from a leader, or has been one. A pre-vote that came too late counts as one.
         self._leaderless = 0
+        self._gave_way_in = -1  # a term
         alone = self.configuration.electorate == {config.id}
         self._timeout_s = self._draw_timeout()
         self._election_at = now if alone else now + self._timeout_s
@@ -199,6 +200,9 @@ class Raft(Core):
             granted = up_to_date and message.term > self.term
             term = message.term if granted else self.term
             self._journal.send(sender, VoteReply(term, message.round, granted, True))
+            if granted and self._gives_way(sender, message):
+                self._gave_way_in = self.term
+                self._become_follower(self.term, now)
             return
         if message.term > self.term:
             self._become_follower(message.term, now)
@@ -208,6 +212,16 @@ class Raft(Core):
             self._journal.send_when_durable(sender, VoteReply(self.term, message.round, True, False))
         else:
             self._journal.send(sender, VoteReply(self.term, message.round, False, False))
+
+    def _gives_way(self, rival: NodeId, request: VoteRequest) -> bool:
+        """Whether to give up its round of pre-votes for a rival's, because both would win theirs and split the votes.
+
+        Only once per term, because the rival may be unable to win; and only when elections have become slow to repeat.
+        """
+        if self.role is not Role.PRE_CANDIDATE or self._gave_way_in == self.term:
+            return False
+        ahead = (request.last_term, request.last_index) > (self._journal.log.last_term, self.last_index)
+        return self._leaderless >= len(BACKOFF) - 1 and (ahead or rival < self.id)
 
     def _sticks_to_leader(self, now: float) -> bool:
         """Whether it heard from a leader within the shortest election timeout (dissertation 4.2.3)."""

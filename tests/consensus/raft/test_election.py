@@ -213,6 +213,26 @@ def test_an_answer_to_an_earlier_candidacy_does_not_count() -> None:
     assert (cluster.role("a"), cluster["a"].term) == (Role.PRE_CANDIDATE, 1)
 
 
+@pytest.mark.parametrize(("rival", "last", "gives_way"), [("a", 0, True), ("c", 0, False), ("c", 1, True)])
+def test_after_failed_elections_one_of_two_rivals_gives_way_once(
+    rival: str, last: int, gives_way: bool
+) -> None:
+    cluster = Cluster(checked=False)
+
+    def crossed(term: int) -> Role:
+        cluster.sync("b")
+        cluster.timeout("b")
+        assert cluster.role("b") is Role.PRE_CANDIDATE
+        cluster.hand(rival, "b", VoteRequest(term + 1, 1, last, last, pre=True, transfer=False))
+        return cluster.role("b")
+
+    for term in range(1, 5):
+        assert crossed(term - 1) is Role.PRE_CANDIDATE
+        cluster.hand(rival, "b", VoteReply(term, 0, False, False))
+    assert crossed(4) is (Role.FOLLOWER if gives_way else Role.PRE_CANDIDATE)
+    assert crossed(4) is Role.PRE_CANDIDATE, "the rival may be unable to win"
+
+
 def test_a_refusal_of_a_later_term_ends_a_candidacy() -> None:
     cluster = Cluster(checked=False)
     round_ = candidate(cluster)
