@@ -110,7 +110,7 @@ planted: $(READY) ## bugs planted in the library, one by one: the simulation fin
 	@$(BIN)/python -m tests.planted --write
 	@$(BIN)/python -m pytest -q tests/planted/test_guard.py
 
-mutants: $(READY) ## deliberate bugs in Raft, processes and the registry, one by one; the tests catch each, or this fails
+mutants: $(READY) ## deliberate bugs in Raft, links, processes and the registry, one by one; the tests catch each, or this fails
 	@$(BIN)/python -m tests.mutants
 
 format: $(READY)

@@ -37,7 +37,7 @@ LIMITS = {
     "remote call to a pid": Limit(recorded=42, budget=45),
     "remote call to a singleton": Limit(recorded=65, budget=65),
     "remote call to an entity": Limit(recorded=67, budget=70),
-    "write of a Durable, one voter": Limit(recorded=365, budget=400),
+    "write of a Durable, one voter": Limit(recorded=369, budget=400),
     "registration, one voter": Limit(recorded=294, budget=300),
 }
 
