@@ -11,6 +11,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice, takewhile
 from types import MappingProxyType
+from weakref import finalize
 
 from quorate.consensus.store import KeyValue
 
@@ -72,16 +73,51 @@ class SortedKeys:
         run = self._runs[first]
         return chain(run[bisect_right(run, key) :], chain.from_iterable(self._runs[first + 1 :]))
 
-    def copy(self) -> "SortedKeys":
-        twin = SortedKeys()
-        twin._runs, twin._bounds = [run.copy() for run in self._runs], self._bounds.copy()
-        return twin
+
+class _Past:
+    """What the keys that have changed since some moment held then. `order` has those that existed."""
+
+    __slots__ = ("items", "order")
+
+    def __init__(self) -> None:
+        self.items: dict[bytes, KeyValue | None] = {}
+        self.order = SortedKeys()
+
+    def keep(self, key: bytes, item: KeyValue | None) -> None:
+        if key not in self.items:
+            self.items[key] = item
+            if item is not None:
+                self.order.add(key)
+
+
+class FrozenKeys:
+    """The keys of a `KeySpace` as they were at one moment, in order. The space may change at any time, also during an iteration."""
+
+    def __init__(
+        self, items: Mapping[bytes, KeyValue], order: SortedKeys, hidden: frozenset[int], count: int
+    ) -> None:
+        self.past = _Past()
+        self._items = items
+        self._order = order
+        self._hidden = hidden
+        self._count = count
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        orders, before = (self._order, self.past.order), self.past.items
+        rests = [iter(order) for order in orders]
+        while keys := sorted({key: None for rest in rests for key in islice(rest, RUN_LIMIT)})[:RUN_LIMIT]:
+            found = [before[key] if key in before else self._items[key] for key in keys]
+            yield from (item for item in found if item is not None and item.session not in self._hidden)
+            rests = [order.after(keys[-1]) for order in orders]
 
 
 class KeySpace:
     """Keys and their values, with ranges by prefix."""
 
-    __slots__ = ("_hidden", "_hidden_keys", "_items", "_order", "stored")
+    __slots__ = ("_hidden", "_hidden_keys", "_items", "_order", "_pasts", "stored")
 
     def __init__(self, items: Iterable[KeyValue] = ()) -> None:
         self._items: dict[bytes, KeyValue] = {}
@@ -90,6 +126,7 @@ class KeySpace:
         self._order = SortedKeys()
         self._hidden: frozenset[int] = frozenset()  # sessions that have ended and still have keys in _items
         self._hidden_keys = 0  # the number of these keys
+        self._pasts: dict[_Past, None] = {}  # of the `FrozenKeys` that are in use
         for item in items:
             self.put(item)
 
@@ -111,12 +148,16 @@ class KeySpace:
     def put(self, item: KeyValue) -> None:
         """Store `item` under its key, replacing what was there."""
         key = item.key
+        if self._pasts:
+            self._keep(key)
         if key not in self._items:
             self._order.add(key)
         self._items[key] = item
 
     def remove(self, key: bytes) -> KeyValue | None:
         """Remove a key, hidden or not. Returns what it held, or None if it is absent."""
+        if self._pasts:
+            self._keep(key)
         item = self._items.pop(key, None)
         if item is not None:
             self._order.remove(key)
@@ -124,8 +165,12 @@ class KeySpace:
                 self._hidden_keys -= 1
         return item
 
+    def _keep(self, key: bytes) -> None:
+        for past in tuple(self._pasts):  # the garbage collector may remove one meanwhile
+            past.keep(key, self._items.get(key))
+
     def __iter__(self) -> Iterator[KeyValue]:
-        """All keys in order. Nothing may change meanwhile, so iterate over a `copy`."""
+        """All keys in order. Nothing may change meanwhile; otherwise use `frozen`."""
         items, hidden = self._items, self._hidden
         for key in self._order:
             item = items[key]
@@ -157,12 +202,12 @@ class KeySpace:
             islice((item for key in keys if (item := self._items[key]).session not in self._hidden), limit)
         )
 
-    def copy(self) -> "KeySpace":
-        """An independent copy with the same items. It copies only pointers: some milliseconds for a million keys."""
-        twin = KeySpace()
-        twin._items, twin._hidden, twin._hidden_keys = self._items.copy(), self._hidden, self._hidden_keys
-        twin._order, twin.stored = self._order.copy(), twin._items.get
-        return twin
+    def frozen(self) -> FrozenKeys:
+        """The keys as they are now. Nothing is copied: while the result is in use, each change keeps what it replaces."""
+        frozen = FrozenKeys(self._items, self._order, self._hidden, len(self))
+        self._pasts[frozen.past] = None
+        finalize(frozen, self._pasts.pop, frozen.past)
+        return frozen
 
 
 def successor(prefix: bytes) -> bytes | None:

@@ -458,10 +458,12 @@ class StoreMachine:
     def capture(self) -> StateSnapshot:
         """The whole state at this entry, to be encoded now or later. Later entries do not change it.
 
-        It copies only pointers to the keys: 2 ms for 100,000 of them. Equal states have equal snapshots, byte for byte,
+        It copies no keys. Equal states have equal snapshots, byte for byte,
         on every replica.
         """
-        return StateSnapshot.of(self.applied_index, self.revision, self._sessions.values(), self._keys.copy())
+        return StateSnapshot.of(
+            self.applied_index, self.revision, self._sessions.values(), self._keys.frozen()
+        )
 
     def snapshot(self) -> bytes:
         """The whole state at this entry, encoded. `capture().chunks()` returns the same bytes in pieces."""

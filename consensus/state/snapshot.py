@@ -16,7 +16,7 @@ from quorate.consensus.store import NO_SESSION, KeyValue, SessionInfo, TxnResult
 from quorate.core import DecodeError, pack, unpack
 
 from .commands import pack_limits, unpack_limits
-from .keyspace import KeySpace
+from .keyspace import FrozenKeys
 from .session_state import Remembered, SessionState, weight_bytes
 
 MAGIC = "quorate-store"
@@ -33,13 +33,13 @@ class StateSnapshot:
 
     header: bytes
     sessions: list[SessionState]
-    keys: KeySpace
+    keys: FrozenKeys
 
     @classmethod
     def of(
-        cls, applied_index: int, revision: int, sessions: Iterable[SessionState], keys: KeySpace
+        cls, applied_index: int, revision: int, sessions: Iterable[SessionState], keys: FrozenKeys
     ) -> "StateSnapshot":
-        """Capture a state. `keys` must belong to the snapshot alone from now on."""
+        """Capture a state."""
         frozen = [
             replace(state, remembered=state.remembered.copy(), weights=state.weights.copy())
             for state in sessions

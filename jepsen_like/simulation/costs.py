@@ -45,7 +45,6 @@ COSTS = (
     Cost("a log entry applied", StoreMachine, "apply", 40e-6),
     Cost("a key changed or restored", KeySpace, "put", 2e-6),
     Cost("a key removed", KeySpace, "remove", 2.5e-6),
-    Cost("a key captured for a snapshot", KeySpace, "copy", 0.03e-6, lambda keys, args, twin: len(twin)),
     Cost("a process started", Kernel, "adopt", 10e-6),
     Cost("a process ended", Kernel, "remove_dead", 10e-6),
     Cost("a signal of a process (an exit, a DOWN)", Kernel, "signal", 5e-6),

@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from io import BytesIO
 
 import crc32c
 
@@ -20,6 +21,7 @@ from quorate.consensus.store import Event
 from quorate.core import SLICE_S, URGENT, Clock, fair_share, record
 
 APPLY_SLICE = 500  # entries applied, or keys changed, in one turn of the loop: about five milliseconds
+JOINED_BYTES = 16 * 1024  # of a part of a snapshot, from which it has a turn of its own
 
 
 @record(frozen=True, slots=True)
@@ -92,12 +94,13 @@ class Applier:
     async def snapshot(self, configuration: Configuration) -> Snapshot:
         """Take a snapshot of the current state. What is applied while it is being encoded does not affect it."""
         index, term = self.machine.applied_index, self.term
-        parts: list[bytes] = []
+        parts, checksum = list[bytes](), 0
         for part in self.machine.capture().chunks():
             parts.append(part)
+            checksum = crc32c.crc32c(part, checksum)
             await asyncio.sleep(0)
-        data = b"".join(parts)
-        return Snapshot(SnapshotMeta(index, term, configuration, crc32c.crc32c(data), len(data)), data)
+        data = await _joined(parts)
+        return Snapshot(SnapshotMeta(index, term, configuration, checksum, len(data)), data)
 
     def _soon(self) -> None:
         if not self._scheduled:
@@ -150,6 +153,16 @@ class Applier:
         self.term = term
         self._applied(applied)
         return changes
+
+
+async def _joined(parts: list[bytes]) -> bytes:
+    """`b"".join`, a large part in each turn of the loop. A `BytesIO` that alone has its bytes neither copies them at first nor at last."""
+    whole = BytesIO(bytes(sum(map(len, parts))))
+    for part in parts:
+        whole.write(part)
+        if len(part) >= JOINED_BYTES:
+            await asyncio.sleep(0)
+    return whole.getvalue()
 
 
 async def machine_of(snapshot: Snapshot) -> StoreMachine:

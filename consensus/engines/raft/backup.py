@@ -142,7 +142,7 @@ def _lock(disk: Disk) -> DirectoryLock | None:
 
 async def contents_of(items: Sequence[KeyValue], revision: int) -> Contents:
     """A state with these keys, as of a revision, and without sessions."""
-    state = StateSnapshot.of(1, revision, (), KeySpace(items))
+    state = StateSnapshot.of(1, revision, (), KeySpace(items).frozen())
     data = b"".join(state.chunks())
     alone = Configuration(frozenset({"none"}))
     return Contents(await machine_of(Snapshot(SnapshotMeta(1, 1, alone, crc32c(data), len(data)), data)), 1)
@@ -151,7 +151,9 @@ async def contents_of(items: Sequence[KeyValue], revision: int) -> Contents:
 def with_keys(contents: Contents, items: Sequence[KeyValue]) -> Contents:
     """The same state, with its sessions, and with these keys in place of its own."""
     old, machine = contents.machine, StoreMachine()
-    state = StateSnapshot.of(old.applied_index, old.revision, old.capture().sessions, KeySpace(items))
+    state = StateSnapshot.of(
+        old.applied_index, old.revision, old.capture().sessions, KeySpace(items).frozen()
+    )
     machine.restore(b"".join(state.chunks()))
     return replace(contents, machine=machine)
 

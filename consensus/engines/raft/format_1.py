@@ -92,7 +92,9 @@ async def present_snapshot(snapshot: Snapshot) -> Snapshot:
                 items = tuple(None if item is None else _present_item(item) for item in result.results)
                 session.remembered[sequence] = TxnResult(result.succeeded, result.revision, items)
     parts = []
-    for part in StateSnapshot.of(content.applied_index, content.revision, content.sessions, keys).chunks():
+    for part in StateSnapshot.of(
+        content.applied_index, content.revision, content.sessions, keys.frozen()
+    ).chunks():
         parts.append(part)
         await asyncio.sleep(0)
     data = b"".join(parts)

@@ -94,7 +94,7 @@ async def write_keys(
         max(revision, view.clock_us, era),
     )
     captured = snapshots.Captured(
-        StateSnapshot.of(1, revision, (), KeySpace(copied)), 1, *view.anchor, revision
+        StateSnapshot.of(1, revision, (), KeySpace(copied).frozen()), 1, *view.anchor, revision
     )
     snapshot = await snapshots.save(database, clock, entropy, captured)
     if not await _done(database, clock, database.set_snapshot(era, snapshot)):

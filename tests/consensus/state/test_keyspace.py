@@ -1,5 +1,8 @@
 """Sorted keys: after any puts and removals, a range is what a sorted dictionary would return."""
 
+import sys
+from itertools import islice
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -41,6 +44,39 @@ def test_a_range_is_what_a_sorted_dictionary_gives(script: list[tuple[str, bytes
         assert space.view() == model
 
 
+few_keys = st.sampled_from([b"", *(b"%d" % number for number in range(12))])
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from(["put", "put", "remove", "freeze", "read"]), few_keys), min_size=30)
+)
+def test_frozen_keys_stay_as_they_were_whatever_changes_while_they_are_read(script) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(keyspace, "RUN_LIMIT", 2)
+        space, readers = KeySpace(), []
+        for number, (step, key) in enumerate(script):
+            if step == "put":
+                space.put(item(key, number))
+            elif step == "remove":
+                space.remove(key)
+            elif step == "freeze":
+                readers.append((frozen := space.frozen(), iter(frozen), [], list(space)))
+            else:
+                for _, rest, read, _ in readers:
+                    read.extend(islice(rest, 1))
+        for frozen, rest, read, expected in readers:
+            assert [*read, *rest] == list(frozen) == expected and len(frozen) == len(expected)
+
+
+def test_a_space_keeps_nothing_for_frozen_keys_that_are_no_longer_used() -> None:
+    space = KeySpace([old := item(b"a")])
+    before, frozen = sys.getrefcount(old), space.frozen()
+    space.put(item(b"a", 2))
+    assert sys.getrefcount(old) == before
+    del frozen
+    assert sys.getrefcount(old) == before - 1
+
+
 def test_a_space_that_was_filled_at_once_is_in_order() -> None:
     space = KeySpace([item(b"b"), item(b"a"), item(b"c")])
     assert [kv.key for kv in space.range(b"")] == [b"a", b"b", b"c"]
@@ -50,15 +86,14 @@ def test_hidden_keys_are_absent_wherever_they_are_looked_for_until_they_are_remo
     kept, lost = item(b"b"), KeyValue(b"a", b"", 1, 1, 1, session=7)
     space = KeySpace([kept, lost])
     space.hide([7, 8], 1)
-    copy = space.copy()
-    for one in (space, copy):
-        assert (len(one), one.get(b"a"), one.get(b"b"), one.view()) == (1, None, kept, {b"b": kept})
-        assert list(one) == one.range(b"") == one.page(b"", b"", 1) == [kept]
-        assert one.view(hidden=True) == {b"a": lost, b"b": kept}
+    frozen = space.frozen()
+    assert (len(space), space.get(b"a"), space.get(b"b"), space.view()) == (1, None, kept, {b"b": kept})
+    assert list(space) == list(frozen) == space.range(b"") == space.page(b"", b"", 1) == [kept]
+    assert space.view(hidden=True) == {b"a": lost, b"b": kept}
     assert space.remove(b"a") == lost
     assert len(space) == 1
     space.unhide()
-    assert list(space) == list(copy) == [kept]
+    assert list(space) == list(frozen) == [kept] and len(frozen) == 1
 
 
 def test_the_successor_of_a_prefix_is_above_all_its_keys_and_not_above_others() -> None:
