@@ -27,9 +27,9 @@ from .ports import Clock
 if sys.platform != "win32":
     import resource
 
-THRESHOLDS = (5_000, 0, 0)
-RECENT_LIMIT = 13_000  # objects; examining them takes some milliseconds
-COLLECTOR_S = 0.2  # between two calls of `Collector.look`
+THRESHOLDS = (2_000, 0, 0)
+RECENT_LIMIT = 5_000  # objects; examining them takes some milliseconds
+COLLECTOR_S, BUSY_S = 0.2, 0.04  # between two calls of `Collector.look`; the same while the process is busy
 COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
 GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
 LEAST_GROWTH = 200_000  # the same, if they have turned out to be large, and mostly garbage
@@ -154,7 +154,8 @@ class Tuning:
 
     def _look(self) -> None:
         used_s = sum(os.times()[:2])
+        busy = used_s - self._used_s >= BUSY_S / 2
         if used_s > self._used_s:  # it counts in steps of 10 ms, so an idle process is seldom examined
             self._used_s = used_s
             COLLECTOR.look(self._clock.monotonic())
-        self._timer = self._clock.call_later(COLLECTOR_S, self._look)
+        self._timer = self._clock.call_later(BUSY_S if busy else COLLECTOR_S, self._look)
