@@ -25,7 +25,8 @@ class BulkRegistration:
         self, scopes: Mapping[Scope, Names], wanted: Iterator[Prepared], timeout_s: float | None
     ) -> None:
         self._scopes = scopes
-        self._wanted = wanted
+        self._groups = slices(wanted, GROUP)
+        self._taking = asyncio.Lock()
         self._timeout_s = timeout_s
         self._results: list[Result | None] = []
         self._outage: NoQuorum | None = None
@@ -40,7 +41,7 @@ class BulkRegistration:
         return cast("list[Result]", self._results)
 
     async def _work(self) -> None:
-        async for group in slices(self._wanted, GROUP):
+        while group := await self._next_group():
             by_scope: dict[Scope, dict[int, tuple[bytes, RegistrationRequest]]] = {}
             for index, one in enumerate(group, len(self._results)):
                 if isinstance(one, QuorateError):
@@ -51,6 +52,11 @@ class BulkRegistration:
                     by_scope.setdefault(scope, {})[index] = key, asked
             for scope, wanted in by_scope.items():
                 await self._register(scope, wanted)
+
+    async def _next_group(self) -> list[Prepared]:
+        """The workers take turns, so that each turn of the loop prepares one group."""
+        async with self._taking:
+            return await anext(self._groups, [])
 
     async def _register(self, scope: Scope, wanted: dict[int, tuple[bytes, RegistrationRequest]]) -> None:
         names = self._scopes[scope]
