@@ -16,15 +16,15 @@ import psutil
 import quorate
 
 COOKIE = "only-for-the-benchmarks"
-TICK_S = 0.004
+TICK_S, BUSY_TICK_S = 0.004, 0.001
 LIMIT_S = 120.0  # of an operation that prepares a row
 
 
 class TurnMeter:
     """Bounds the longest turn of the running loop from above, by the processor time of its thread between two timers.
 
-    A timer cannot fire during a turn, so the bound is never too low, and it is at most `tick_s` too high. The meter adds nothing
-    to a message or a callback. Processor time leaves out that other processes had the core, and also that the thread was blocked.
+    A timer cannot fire during a turn, so the bound is never too low, and it is at most `tick_s` too high; on a busy loop, `BUSY_TICK_S`.
+    The meter adds nothing to a message or a callback. Processor time leaves out that other processes had the core, and also that the thread was blocked.
     """
 
     def __init__(self, tick_s: float = TICK_S) -> None:
@@ -41,8 +41,8 @@ class TurnMeter:
 
     def _tick(self) -> None:
         before_s, self._used_s = self._used_s, time.thread_time()
-        self.longest_s = max(self.longest_s, self._used_s - before_s)
-        self._loop.call_later(self._tick_s, self._tick)
+        self.longest_s = max(self.longest_s, step_s := self._used_s - before_s)
+        self._loop.call_later(BUSY_TICK_S if step_s > self._tick_s / 2 else self._tick_s, self._tick)
 
 
 class Host:
@@ -144,8 +144,9 @@ async def _serve() -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     while line := await lines.readline():
         path, arguments = line.decode().split(" ", 1)
+        if path.partition(":")[0] not in sys.modules:  # an import would block the node's loop
+            await asyncio.to_thread(pkgutil.resolve_name, path)
         work, (args, kwargs) = pkgutil.resolve_name(path), json.loads(arguments)
-        host.skip_turn()  # of the import
         print(json.dumps(await work(host, *args, **kwargs)), flush=True)
 
 

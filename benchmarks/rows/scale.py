@@ -64,7 +64,7 @@ async def start_entities(host: Host, count: int) -> tuple[float, float]:
 
     first = next(host.kept.setdefault("firsts", itertools.count(0, count)))
     before, began = await resident_bytes(host), time.perf_counter()
-    await for_each(start, range(count), 200)
+    await for_each(start, range(count), 64)
     return count / (time.perf_counter() - began), (await resident_bytes(host) - before) / count
 
 
@@ -215,7 +215,7 @@ def rows() -> list[Row]:
                 Figure("Entities started", "/s"),
                 Figure("Memory of a running entity", "bytes", Target(most=2000, absolute=True)),
             ],
-            f"One node with its store in memory. In each round, 200 clients call {ENTITIES:,} new entities that write nothing.",
+            f"One node with its store in memory. In each round, 64 clients call {ENTITIES:,} new entities that write nothing.",
             _entity_starts,
         ),
         Row(
