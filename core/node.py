@@ -265,7 +265,7 @@ class ProcessNode:
         if node == self.name:
             started = self._start_exported(name, args, kwargs)
             return started if isinstance(started, Pid) else await started
-        pid = await kernel.wait_for(
+        pid = await kernel.deadlines.wait_for(
             PendingCall(kernel.loop.create_future(), f"the start of {name}", node),
             self._config.call_timeout_s,
             lambda pending: self._remote.start(node, name, args, kwargs, pending),

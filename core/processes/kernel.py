@@ -76,7 +76,6 @@ class Kernel:
         )
         self.task_cache = TaskCache(self.scheduler, clock)
         self.deadlines = Deadlines(clock)
-        self.wait_for = self.deadlines.wait_for
         self.cells: dict[int, Cell] = {}
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
@@ -387,7 +386,7 @@ class Kernel:
             self.scheduler.inline_budget -= 1
             answer = cell.call_inline(method, args, kwargs)
             if type(answer) is PendingCall:
-                return await self.wait_for(answer, timeout_s)
+                return await self.deadlines.wait_for(answer, timeout_s)
             if answer is not NOT_INLINE:
                 return answer
         return await self.ask(to, method, args, kwargs, timeout_s)
@@ -409,8 +408,17 @@ class Kernel:
         request = Request(method, args, kwargs, pending, chain, trace)
         if self.tracer is not None and trace is None:
             with calls.traced_call(self.tracer, self.name, to, method) as request.trace:
-                return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
-        return await self.wait_for(pending, timeout_s, lambda _: self.request(to, request))
+                return await self.deadlines.wait_for(pending, timeout_s, lambda _: self.request(to, request))
+        return await self.deadlines.wait_for(pending, timeout_s, lambda _: self.request(to, request))
+
+    async def wait_for(
+        self,
+        pending: PendingCall,
+        timeout_s: float | None,
+        begin: Callable[[PendingCall], None] | None = None,
+    ) -> Any:
+        """See `Deadlines.wait_for`."""
+        return await self.deadlines.wait_for(pending, timeout_s, begin)
 
     # -- links, monitors, exits ----------------------------------------------------------------------------
 

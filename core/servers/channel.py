@@ -101,7 +101,7 @@ class _End(Cell):
         """Wait for a message, or the end. Returns False if the time is over."""
         self._waiter = PendingCall(self.kernel.loop.create_future(), self.what, self.pid)
         try:
-            await self.kernel.wait_for(self._waiter, timeout_s)
+            await self.kernel.deadlines.wait_for(self._waiter, timeout_s)
         except CallTimeout:
             return False
         finally:

@@ -81,7 +81,7 @@ class Ref(Generic[S_co]):
             scheduler.inline_budget -= 1
             answer = cell.call_inline(name, args, kwargs)
             if type(answer) is PendingCall:
-                return await kernel.wait_for(answer, self._timeout_s)
+                return await kernel.deadlines.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
                 return answer
         if getattr(method, "_quorate_drops_late", False):
@@ -91,7 +91,7 @@ class Ref(Generic[S_co]):
         if chain := current_call_chain():
             check_cycle(chain, pid)
         send = partial(kernel.remote.send_call, pid, name, args, kwargs, chain, None)
-        return await kernel.wait_for(
+        return await kernel.deadlines.wait_for(
             PendingCall(kernel.loop.create_future(), name, pid), self._timeout_s, send
         )
 

@@ -154,7 +154,7 @@ class SingletonRef(Ref[S_co]):
             directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
             answer = directly(owner, self.key, name, args, kwargs)
             if type(answer) is PendingCall:
-                return await kernel.wait_for(answer, self._timeout_s)
+                return await kernel.deadlines.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
                 scheduler = kernel.scheduler
                 if scheduler.inline_limit - scheduler.inline_budget > UNBROKEN_CALLS:

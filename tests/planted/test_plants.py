@@ -212,14 +212,14 @@ def a_watch_is_told_of_what_a_snapshot_skipped() -> bool:
     told: list[object] = []
     nothing = SimpleNamespace(skipped=lambda now: None)
     store = SimpleNamespace(
-        _machine=before,
+        _machine=after,
         _keeper=SimpleNamespace(session=SimpleNamespace(id=0)),
         _watches=SimpleNamespace(dispatch=told.extend),
         _caught_up=lambda: None,
         _writes=nothing,
         _clock=SimpleNamespace(monotonic=lambda: 0.0),
     )
-    asyncio.run(RaftStore.on_restored(cast(RaftStore, store), after))
+    asyncio.run(RaftStore.on_restored(cast(RaftStore, store), before))
     return len(told) == 1
 
 

@@ -311,10 +311,15 @@ class StoreClient(ABC):
         self._watches.dispatch(events)
         self._caught_up()
 
-    async def on_restored(self, machine: StoreMachine) -> None:
-        """The state of a snapshot has replaced the earlier one; entries were skipped."""
+    async def on_replaced(self, machine: StoreMachine) -> None:
+        """Continue with the state of a snapshot."""
         before, self._machine = self._machine, machine
         assert before is not machine, "the state was not replaced"
+        await self.on_restored(before)
+
+    async def on_restored(self, before: StoreMachine) -> None:
+        """A snapshot has replaced the state; entries were skipped. `before` is the old state."""
+        machine = self._machine
         session = self._keeper.session.id
         if session and machine.session(session) is None:
             self._keeper.sessions_closed((session,))

@@ -238,7 +238,7 @@ class MemberStore(StoreClient):
             self._applier.replace(machine, meta.term)
             self._index, self._term = meta.index, meta.term
             self._configuration = meta.configuration
-            await self.on_restored(machine)
+            await self.on_replaced(machine)
         except Exception as error:  # noqa: BLE001 -- a store that cannot restore the state is useless
             self._fail(error)
         finally:

@@ -69,7 +69,7 @@ class ReplicaListener(Protocol):
         """More keys of the sessions that the last applied entry ended were removed."""
         ...
 
-    async def on_restored(self, machine: StoreMachine) -> None:
+    async def on_replaced(self, machine: StoreMachine) -> None:
         """A snapshot from the leader has replaced the state machine; entries were skipped. `machine` is the new one.
 
         No further entry is applied before this returns.
@@ -112,7 +112,7 @@ class Replica:
         self.raft = raft
         """The core, for reading its state."""
         self.machine = machine
-        """The state machine as applied here. After `on_restored`, it is another object."""
+        """The state machine as applied here. After `on_replaced`, it is another object."""
         self._storage = storage
         self._applier = Applier(clock, machine, self._slice_applied, listener.on_swept, self.fail)
         self._clock = clock
@@ -551,7 +551,7 @@ class Replica:
         self.machine = machine
         self.raft.applied(meta.index)
         log.info("installed a snapshot at entry %d of term %d", meta.index, meta.term)
-        await self._listener.on_restored(machine)
+        await self._listener.on_replaced(machine)
         if self.stopped:
             return
         self._installing = False

@@ -290,7 +290,7 @@ class SqlStore(StoreClient):
 
     async def _replaced(self, copy: LogCopy) -> None:
         copy.show(self.on_applied, self.on_swept)
-        await self.on_restored(copy.machine)
+        await self.on_replaced(copy.machine)
 
     def _find_leader(self) -> None:
         own, leader = self.session.id, None
