@@ -207,14 +207,14 @@ SIGNALS = (
         "processes/kernel.py",
         "elif flush and cell.mailbox",
         "elif False and cell.mailbox",
-        first=ONE_AT_ONCE,
+        first="processes/test_exits.py::test_demonitor_with_flush_removes_a_down_that_is_in_the_mailbox",
     ),
     Mutant(
         "flush removes another Down",
         "processes/kernel.py",
         "if type(message) is not Down or message.ref != ref]",
         "if type(message) is not Down]",
-        first=NET,
+        first="processes/test_exits.py::test_demonitor_with_flush_leaves_the_down_of_another_monitor",
     ),
     Mutant(
         "demonitor across nodes forgets nothing",
@@ -265,7 +265,7 @@ SIGNALS = (
         "distribution/incoming.py",
         "self._codec.encode_reason(down.reason)",
         "self._codec.encode(NOPROC)",
-        first=PAIR,
+        first="distribution/test_remote.py::test_links_and_monitors_work_across_a_name_and_a_ref_that_travelled",
     ),
     Mutant(
         "a message overtakes an exit",
@@ -293,7 +293,7 @@ SIGNALS = (
         "processes/body_cell.py",
         "        seen += 1\n    return None, seen",
         "        seen += 1\n    return None, seen + 1",
-        first=NET_AT_ONCE,
+        first="processes/test_process.py::test_a_receive_that_waits_takes_the_message_right_behind_one_that_did_not_match",
     ),
     Mutant(
         "what does not match is dropped",

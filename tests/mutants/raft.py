@@ -349,7 +349,7 @@ MUTANTS = (
         "leader.py",
         "        elif message.round >= progress.fresh_round:\n",
         "        elif progress.maybe_match(message.index) or message.round >= progress.fresh_round:\n",
-        first="test_paper.py::test_a_leader_brings_the_logs_of_figure_7_into_agreement",
+        first="test_random.py::test_no_schedule_breaks_an_invariant[3]",
     ),
     Mutant(
         "old refusals heeded",

@@ -9,7 +9,7 @@ from pathlib import Path
 from .mutant import ROOT, Group, Mutant
 
 LIBRARY = ("core", "hashing", "consensus", "registry", "jepsen_like", "quorate")
-COPIED = (*LIBRARY, "tests", "pyproject.toml")
+COPIED = (*LIBRARY, "tests", "benchmarks", "docs", "examples", "README.md", "pyproject.toml")
 TIMEOUT_S = 300.0
 
 
@@ -60,6 +60,8 @@ class Trial:
         for line in done.stdout.splitlines():
             if line.startswith(("FAILED", "ERROR ")):
                 test = line.split(" - ")[0].split(" ", 1)[1]
+                if "::" not in test:  # it would seem to catch every mutant
+                    raise SystemExit(f"{test} cannot be imported in the copy: {line}")
                 return test.rsplit("/", 1)[-1]
         return f"(exit code {done.returncode}) {done.stdout[-200:]}{done.stderr[-200:]}"
 

@@ -561,6 +561,27 @@ def test_a_down_that_is_on_its_way_is_not_heard_after_demonitor(anywhere: Play) 
     anywhere.two(main)
 
 
+def test_demonitor_with_flush_leaves_the_down_of_another_monitor(play: Play) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        seen: list[Any] = []
+
+        async def body(self: Process) -> None:
+            child, flushed = self.spawn_monitor(end, "gone")
+            seen.append(self.monitor(child))
+            self.send(child, "end")
+            await self.receive("go on")
+            self.demonitor(flushed, flush=True)
+            seen.append((await self.receive(Down)).ref)
+
+        pid = node.spawn(body)
+        await turns()
+        node.send(pid, "go on")
+        await turns()
+        assert len(seen) == 2 and seen[0] == seen[1]
+
+    play.one(main)
+
+
 def test_demonitor_with_flush_removes_a_down_that_is_in_the_mailbox(play: Play) -> None:
     async def main(node: ProcessNode, world: World) -> None:
         async def body(self: Process, flush: bool) -> None:

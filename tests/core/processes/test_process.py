@@ -93,6 +93,23 @@ def test_a_message_to_nobody_is_dropped_silently(anywhere: Play) -> None:
     anywhere.two(main)
 
 
+def test_a_receive_that_waits_takes_the_message_right_behind_one_that_did_not_match(play: Play) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        seen: list[Any] = []
+
+        async def body(self: Process) -> None:
+            seen.append(await self.receive(str))
+
+        pid = node.spawn(body)
+        for message in (1, "text"):
+            await turns()
+            node.send(pid, message)
+        await turns()
+        assert seen == ["text"]
+
+    play.one(main)
+
+
 def test_receive_takes_the_first_that_matches_and_leaves_the_others_in_order(play: Play) -> None:
     async def main(node: ProcessNode, world: World) -> None:
         seen: list[Any] = []
