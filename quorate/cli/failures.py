@@ -23,6 +23,7 @@ from quorate.core import (
     TLSMismatch,
 )
 from quorate.core.errors import link_to
+from quorate.core.runtime.escapes import printable
 from quorate.core.values.passwords import without_quoted_passwords
 
 DONE = 0
@@ -80,4 +81,4 @@ def complain(error: BaseException) -> None:
     kind = getattr(quorate, error.type_name, None) if isinstance(error, RemoteError) else type(error)
     link = link_to(kind) if isinstance(kind, type) else None
     see = f" (see {link})" if link else ""
-    print(f"quorate: {one_line(error)}{see}", file=sys.stderr, flush=True)
+    print(f"quorate: {printable(one_line(error))}{see}", file=sys.stderr, flush=True)

@@ -1,6 +1,8 @@
-"""Prints the results of commands, as tables or as one JSON document, and the events of a node."""
+"""Prints the results of commands, as tables or as one JSON document, and the events of a node.
 
-import json
+Names, keys, tags and errors are the users' text. Nothing here lets a terminal interpret their escape sequences or line breaks.
+"""
+
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -9,15 +11,18 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderableType
+from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
 from quorate.core import Clock
+from quorate.core.runtime.escapes import printable, printable_lines
 from quorate.core.runtime.real import write_file
 from quorate.operations.engines import IN_DATABASE
 
 from .failures import CommandFailed
+from .json_text import json_text
 
 _PIPED_WIDTH = 4096  # columns if stdout is not a terminal, so that lines are not wrapped for other programs
 _LISTED_NAMES = 10  # in a sentence
@@ -38,20 +43,39 @@ def save_file(path: Path, text: str) -> None:
 def print_json(document: object) -> None:
     """Print one JSON document. If stdout is not a terminal, it is one line."""
     indent = 2 if sys.stdout.isatty() else None
-    print(json.dumps(document, indent=indent, default=_plain), flush=True)
+    print(json_text(document, indent), flush=True)
+
+
+def say(line: object = "", *, err: bool = False) -> None:
+    """Print one line, on stderr with `err`."""
+    print(printable(line), file=sys.stderr if err else sys.stdout, flush=True)
 
 
 def confirms(question: str) -> bool:
     """Ask the user on stderr."""
     try:
-        return typer.confirm(question, err=True)
+        return typer.confirm(printable(question), err=True)
     except typer.Abort:  # Ctrl-C, or nobody is there to answer
         return False
 
 
+class PlainConsole(Console):
+    """A console that reads no markup and no emoji codes in text, and escapes its control characters.
+
+    It cannot tell which line breaks are meant, so pass users' text through `printable` first.
+    """
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(markup=False, emoji=False, highlight=False, **options)
+
+    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterable[Segment]:
+        for part in super().render(renderable, options):
+            yield part if part.control else Segment(printable_lines(part.text), part.style)
+
+
 def console() -> Console:
     """Return a console for stdout. If that is not a terminal, there are no colours and lines are not wrapped."""
-    return Console(highlight=False) if sys.stdout.isatty() else Console(highlight=False, width=_PIPED_WIDTH)
+    return PlainConsole() if sys.stdout.isatty() else PlainConsole(width=_PIPED_WIDTH)
 
 
 def some_names(names: Sequence[object]) -> str:
@@ -79,7 +103,7 @@ def print_rows(
 
     It is fitted to the terminal. If there is room for the longest words, such as names and pids, they are not broken.
     """
-    rows = [[str(cell) for cell in row] for row in rows]
+    rows = [[printable(cell) for cell in row] for row in rows]
     if not sys.stdout.isatty() or len(rows) > _FOLDED_ROWS:
         _print_plain_rows(columns, rows, numbers)
         return
@@ -99,11 +123,9 @@ def print_rows(
     console().print(table)
 
 
-def _print_plain_rows(
-    columns: Sequence[str], rows: Sequence[Sequence[object]], numbers: Sequence[str]
-) -> None:
+def _print_plain_rows(columns: Sequence[str], rows: Sequence[Sequence[str]], numbers: Sequence[str]) -> None:
     """Print one line for each row. This has to be fast, because there may be 100,000."""
-    lines = [list(columns), *([" ".join(str(cell).splitlines()) for cell in row] for row in rows)]
+    lines = [columns, *rows]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     right = [column in numbers for column in columns]
     for line in lines:
@@ -134,10 +156,10 @@ def _print_plain_facts(rows: Sequence[tuple[str, str]]) -> None:
 
 def _lines(value: object) -> str:
     if isinstance(value, Mapping):
-        return "\n".join(f"{key} = {part}" for key, part in value.items()) or "-"
+        return "\n".join(printable(f"{key} = {part}") for key, part in value.items()) or "-"
     if isinstance(value, list | tuple):
-        return "\n".join(map(str, value)) or "-"
-    return "-" if value is None or value == "" else str(value)
+        return "\n".join(map(printable, value)) or "-"
+    return "-" if value is None or value == "" else printable(value)
 
 
 def print_processes(found: Mapping[str, Any]) -> None:
@@ -176,8 +198,7 @@ def _print_names_and_classes(status: Mapping[str, Any]) -> None:
         console().print("and more names: `quorate names` lists all")
     for kind in status["not_exported"]:
         console().print(
-            f"\nno running node exports {kind}, whose objects have been used. If it was renamed, export it with `formerly`",
-            markup=False,
+            f"\nno running node exports {printable(kind)}, whose objects have been used. If it was renamed, export it with `formerly`"
         )
 
 
@@ -261,12 +282,6 @@ def why_nowhere(singleton: Mapping[str, Any]) -> str:
     return next((state for state in ("paused", "failed") if singleton.get(state)), "nowhere yet")
 
 
-def _plain(value: object) -> object:
-    if isinstance(value, bytes):
-        return value.decode("utf-8", "backslashreplace")
-    return repr(value)
-
-
 class Events:
     """Prints events on stdout. If the reader of stdout has exited, the printing stops and the node continues."""
 
@@ -281,9 +296,9 @@ class Events:
         if not self._heard:
             return
         now = self._clock.wall()
-        line = f"{datetime.fromtimestamp(now):%Y-%m-%d %H:%M:%S},{int(now % 1 * 1000):03} {text}"
+        line = f"{datetime.fromtimestamp(now):%Y-%m-%d %H:%M:%S},{int(now % 1 * 1000):03} {printable(text)}"
         if self._json:
-            line = json.dumps({"event": event, "time": round(now, 6), "node": self._node, **facts})
+            line = json_text({"event": event, "time": round(now, 6), "node": self._node, **facts})
         try:
             # One write. Under PYTHONUNBUFFERED, print() makes two, so a reader could get an incomplete line.
             sys.stdout.write(line + "\n")
