@@ -149,3 +149,12 @@ class NodeOptions:
             help="Never found a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
         ),
     ] = False
+    moved: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--moved",
+            metavar="OLD=NEW",
+            envvar="QUORATE_MOVED",
+            help="If the addresses of all voters have changed: the old and new name of each, the same on all nodes.",
+        ),
+    ] = None
