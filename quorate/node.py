@@ -13,6 +13,7 @@ directory is released last.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import Context
 from dataclasses import asdict, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -51,6 +52,7 @@ from quorate.core import (
     NodeName,
     ProcessConfig,
     ProcessNode,
+    QuorateError,
     Rate,
     Ref,
     Runtime,
@@ -90,6 +92,7 @@ from .cluster_store import (
 from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
 from .monitoring.vitals import Vitals, vitals_of
+from .move import checked_names, finish_move, move_directory
 from .node_config import NodeConfig
 from .node_name import own_name
 from .operations import inspection
@@ -130,6 +133,8 @@ class Node(ProcessNode):
       reach. Set it on all nodes after the cluster's first start. With a database, the node makes no tables.
     * `data_dir`: the directory for the log. Each node needs its own. A node that is alone and has none keeps its store in
       memory.
+    * `moved`: if the addresses of all voters have changed, their new names by their old ones, the same on each node. They
+      then start from their directories. Afterwards, it has no effect. See `docs/stores.md`.
     * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
       The default follows from `data_dir`. With a role, arguments that do not fit it are an error.
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. All nodes with
@@ -180,6 +185,7 @@ class Node(ProcessNode):
     _outage: Outage | None = None
     _registry: Registry | None = None
     _singletons: Singletons | None = None
+    _move: asyncio.Task[None] | None = None
 
     def __init__(
         self,
@@ -214,7 +220,9 @@ class Node(ProcessNode):
         runtime: Runtime | None = None,
         join_only: bool = False,
         cookie_file: str | Path | None = None,
+        moved: Mapping[str, str] | None = None,
     ) -> None:
+        self._moved = checked_names(moved)
         self._settings = settings = NodeConfig.checked(
             name,
             cookie=cookie,
@@ -397,6 +405,10 @@ class Node(ProcessNode):
         try:
             async with timeout(self.runtime.clock, timeout_s):
                 await until_available(self.store, self.runtime.clock, self._why_never_ready)
+                if self._move is not None and not self._move.done():
+                    await asyncio.wait([self._move])
+                    if self._failed is not None:
+                        raise self._failed
         except TimeoutError:
             raise NoQuorum(
                 f"{self.name} is not ready after {timeout_s:g} s: {self._why_not_ready()}"
@@ -503,8 +515,13 @@ class Node(ProcessNode):
         return self._second_cluster is not None and self._second_cluster.yielded
 
     async def _open(self) -> None:
+        name = self.name  # the links may add a port
         await self._open_directory()
         links = await self._open_links()
+        if (
+            self._data_dir is not None
+        ):  # only now, because the node may be unable to listen under a mistyped name
+            await move_directory(self._data_dir, name, self._moved)
         self._store = await self._open_store(links)
         self._follow_store(self._store, links)
         singletons = self._open_registry(self._store)
@@ -516,16 +533,31 @@ class Node(ProcessNode):
                     links.connect(contact)
         for application in self._to_start:
             await self.start_application(application)
+        if self._data_dir is not None and self._data_dir.moving:
+            finishing = self._finish_move(self._data_dir)
+            self._move = asyncio.get_running_loop().create_task(finishing, context=Context())
+            return
         if self._to_start:
             singletons.begin()
         self._started = True
+
+    async def _finish_move(self, data_dir: DataDir) -> None:
+        try:
+            await finish_move(data_dir, self._moved, self.store, self.kernel.codec, self.runtime.clock)
+        except (QuorateError, OSError) as error:
+            self._has_failed(error)
+        else:
+            self.singletons.begin()
+            self._started = True
 
     async def _open_directory(self) -> None:
         """Number this start of the node: by its directory, or else by the wall clock, which is higher than in earlier runs."""
         disk, token = self.runtime.disk, self.runtime.entropy.token
         self.creation = max(1, int(self.runtime.clock.wall() * 1000))
         if self._settings.has_directory and disk is not None:
-            self._data_dir = await open_data_dir(disk, self.name, token=token, now_ms=self.creation)
+            self._data_dir = await open_data_dir(
+                disk, self.name, token=token, now_ms=self.creation, moved=self._moved
+            )
             self._data_dir = await set_aside_if_decided(self._data_dir, token)
             self.creation = self._data_dir.creation
 
@@ -620,7 +652,8 @@ class Node(ProcessNode):
             labels=settings.labels,
             listed=listed,
             states=self._states,
-            draining=bool(self._to_start),  # singletons may need the applications
+            # Singletons may need the applications, and states that are parked under old names.
+            draining=bool(self._to_start) or (self._data_dir is not None and self._data_dir.moving),
         )
         return self._singletons
 
@@ -639,6 +672,9 @@ class Node(ProcessNode):
 
     async def _shut(self) -> None:
         self._operations.close()
+        if self._move is not None:
+            self._move.cancel()
+            await asyncio.wait([self._move])
         if self._second_cluster is not None:
             await self._second_cluster.close()
         if self._outage is not None:

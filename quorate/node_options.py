@@ -53,6 +53,7 @@ class NodeOptions(TypedDict, total=False):
     runtime: Runtime | None
     join_only: bool
     cookie_file: str | Path | None
+    moved: Mapping[str, str] | None
 
 
 def checked_options(options: NodeOptions) -> NodeOptions:

@@ -4,6 +4,7 @@
     identity     the record of this module, replaced as a whole
     session      the session that the node holds (`session_file.py`)
     incomplete   exists while the directory is filled with a restored state
+    moving       exists from the change of the node's name until the store knows of it (`quorate/move.py`)
     label        the text, in UTF-8, that a program has passed as the deprecated `cluster=` (`quorate/aliases.py`)
     log-end      what is known of the log's last segment (`log_end.py`)
     log/         segments (`wal.py`)
@@ -20,7 +21,7 @@ and that of the cluster, from the list of voters, which was the same on all of t
 """
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -35,6 +36,7 @@ from .records import unpack
 IDENTITY = "identity"
 LOCK = "lock"
 INCOMPLETE = "incomplete"
+MOVING = "moving"
 LABEL = "label"
 FORMAT = 3
 CONVERTING = 128 + FORMAT
@@ -131,6 +133,26 @@ class DataDir:
         await replace_file(self.disk, IDENTITY, encode_identity(identity))
         self._identity = identity
 
+    @property
+    def moving(self) -> bool:
+        """Whether `begin_move` was called, in any run of the node, and `end_move` not yet."""
+        return self.disk.exists(MOVING)
+
+    async def begin_move(self) -> None:
+        """From now on, the directory opens only with `moved`. Raises `OSError`."""
+        await replace_file(self.disk, MOVING, b"")
+
+    async def rename(self, node: str) -> None:
+        """Give the directory to this node, durably. Raises `OSError`."""
+        identity = replace(self._identity, node=node)
+        await replace_file(self.disk, IDENTITY, encode_identity(identity))
+        self._identity = identity
+
+    async def end_move(self) -> None:
+        """Nothing depends on the old names any more. Raises `OSError`."""
+        self.disk.remove(MOVING)
+        await self.disk.sync_dir()
+
     async def filled(self) -> None:
         """The restored state is complete and durable, so a node can start on it. Raises `OSError`."""
         self.disk.remove(INCOMPLETE)
@@ -148,10 +170,12 @@ async def open_data_dir(
     token: Callable[[int], bytes],
     now_ms: int = 0,
     to_fill: bool = False,
+    moved: Mapping[str, str] | None = None,
 ) -> DataDir:
     """Lock the directory for this process. Create it if it is empty or missing.
 
-    If another node was only started on it, without success, this node takes it over.
+    If another node was only started on it, without success, this node takes it over. `moved` has new names by old ones. If it
+    gives the directory's node the name `node_name`, the directory opens under its old name, for `DataDir.rename`.
 
     `token` is `Entropy.token`. `now_ms` is the wall clock: see `DataDir.creation`. With `to_fill`, a restored state will be
     written to the empty directory, which cannot be opened again before `DataDir.filled`. Raises `DataDirInUse`, `WrongDataDir`,
@@ -171,7 +195,7 @@ async def open_data_dir(
         require_complete(disk)
         if to_fill:
             await replace_file(disk, INCOMPLETE, b"")
-        identity = await _next_identity(disk, node_name, token, now_ms)
+        identity = await _next_identity(disk, node_name, token, now_ms, moved or {})
         disk.make_dir(segments.DIRECTORY)
         disk.make_dir(snapshots.DIRECTORY)
         await replace_file(disk, IDENTITY, encode_identity(identity))
@@ -207,7 +231,9 @@ def refused(disk: Disk, error: OSError) -> DataDirError:
     )
 
 
-async def _next_identity(disk: Disk, node: str, token: Callable[[int], bytes], now_ms: int) -> Identity:
+async def _next_identity(
+    disk: Disk, node: str, token: Callable[[int], bytes], now_ms: int, moved: Mapping[str, str]
+) -> Identity:
     where = disk.describe(IDENTITY)
     if not disk.exists(IDENTITY):
         held = disk.list(segments.DIRECTORY) + disk.list(snapshots.DIRECTORY)
@@ -224,12 +250,23 @@ async def _next_identity(disk: Disk, node: str, token: Callable[[int], bytes], n
     finally:
         file.close()
     found = decode_identity(data, where)
-    if found.node != node:
+    if found.node != node and moved.get(found.node) != node:
         if not found.log_begun and _is_empty(disk):  # that node could not listen, for example
             return Identity(node, token(DIR_ID_BYTES), 1, False, now_ms)
+        whose = f"{disk.describe()} belongs to node {found.node}, but this node is {node}"
+        if found.node in moved:
+            raise WrongDataDir(
+                f"{whose}, and moved (--moved) gives that directory to {moved[found.node]}. Give each node its own directory"
+            )
         raise WrongDataDir(
-            f"{disk.describe()} belongs to node {found.node}, but this node is {node}. Give it its own data "
-            f"directory, or start it under the name {found.node}"
+            f"{whose}. Give it its own data directory, or start it under the name {found.node}. If the addresses of all "
+            f'voters have changed, start with moved={{"{found.node}": "{node}"}} (on the command line: --moved '
+            f"{found.node}={node}), and with such a pair for each other voter"
+        )
+    if disk.exists(MOVING) and node not in moved.values():
+        raise WrongDataDir(
+            f"the move of {disk.describe()} to a new address is not complete. Start its node with the same name and "
+            "moved (--moved) as last time, and keep that option until the node has been ready"
         )
     opened = found.open_count + 1
     return replace(found, open_count=opened, base_ms=max(found.base_ms, now_ms - opened))

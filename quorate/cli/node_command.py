@@ -136,6 +136,7 @@ def _node(options: NodeOptions) -> Node:
         preset=options.preset,
         watchdog=options.watchdog,
         join_only=options.join_only,
+        moved=_moved(options.moved),
     )
 
 
@@ -174,6 +175,17 @@ async def _metrics(node: Node, at: str | None, *, per_singleton: bool) -> AsyncI
 def _voters(texts: list[str] | None) -> list[str] | int:
     names = split(texts)
     return int(names[0]) if len(names) == 1 and names[0].isdecimal() else names
+
+
+def _moved(texts: list[str] | None) -> dict[str, str]:
+    moved: dict[str, str] = {}
+    for text in split(texts):
+        old, equals, new = (part.strip() for part in text.partition("="))
+        if not equals:
+            raise ConfigError(f"--moved: {text!r} is not OLD=NEW, as in a@10.0.0.1:9101=a@10.0.1.1:9101")
+        if moved.setdefault(old, new) != new:
+            raise ConfigError(f"--moved: {old} has two new names, {moved[old]} and {new}")
+    return moved
 
 
 def _topology(text: str) -> Topology:
