@@ -16,8 +16,8 @@ import ssl
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
 from functools import lru_cache, partial
 from pathlib import Path
@@ -407,6 +407,33 @@ def read_file(path: str | Path, limit_bytes: int = -1) -> bytes:
         return file.read(limit_bytes)
 
 
+def read_at_most(path: str | Path, limit_bytes: int) -> bytes | None:
+    """The content of a file or a pipe, or None as soon as it is known to be over the limit. Raises `OSError`."""
+    chunks: list[bytes] = []
+    left = limit_bytes + 1
+    with Path(path).open("rb") as file:
+        if os.fstat(file.fileno()).st_size > limit_bytes:  # a pipe has the size 0
+            return None
+        while left and (chunk := file.read(min(left, 2**20))):  # `read` allocates all that it is asked for
+            chunks.append(chunk)
+            left -= len(chunk)
+    return b"".join(chunks) if left else None
+
+
+@contextmanager
+def private_path(data: bytes) -> Generator[str]:
+    """A temporary path with this content, for this user alone. On Linux it stays in memory. Raises `OSError`."""
+    if sys.platform == "linux" and hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+        with open(os.memfd_create("quorate"), "wb") as file:
+            file.write(data)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        with tempfile.TemporaryDirectory() as directory:
+            _create_file(path := Path(directory, "file"), data)
+            yield str(path)
+
+
 def write_file(path: str | Path, data: bytes) -> None:
     """Write a file atomically, creating its directories and replacing an existing file. Raises `OSError`.
 
@@ -439,6 +466,22 @@ def create_private_file(path: str | Path, data: bytes) -> None:
             _create_file(target, data)
     finally:
         temporary.unlink(missing_ok=True)
+
+
+def replace_private_file(path: Path, data: bytes) -> None:
+    """Write a file atomically and durably, with mode 0600, in place of an existing one. Raises `OSError`."""
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+    try:
+        _create_file(temporary, data)
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)
+    if sys.platform != "win32":  # cannot sync directories
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            sync_fd(directory, True)
+        finally:
+            os.close(directory)
 
 
 def _create_file(path: Path, data: bytes) -> None:
