@@ -13,11 +13,15 @@ a lease, and find nothing.
 
 The settings apply to the whole process, so all its nodes share `COLLECTOR`. The first node to open sets them, and the
 last one to close restores the previous values.
+
+A free-threaded build keeps its own settings. Its collector has no generations, so these would make it examine all objects
+again and again.
 """
 
 import gc
 import os
 import sys
+import sysconfig
 from collections.abc import Callable
 from math import inf
 from typing import Any
@@ -27,6 +31,7 @@ from .ports import Clock
 if sys.platform != "win32":
     import resource
 
+FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))  # the build, also while its GIL is on
 THRESHOLDS = (2_000, 0, 0)
 RECENT_LIMIT = 5_000  # objects; examining them takes some milliseconds
 COLLECTOR_S, BUSY_S = 0.2, 0.04  # between two calls of `Collector.look`; the same while the process is busy
@@ -139,18 +144,23 @@ COLLECTOR = Collector()
 
 
 class Tuning:
-    """One node's use of `COLLECTOR`: from its creation until `stop`, the settings are changed, and `look` is called regularly."""
+    """One node's use of `COLLECTOR`: from its creation until `stop`, the settings are changed, and `look` is called regularly.
+
+    On a free-threaded build, it does nothing.
+    """
 
     def __init__(self, clock: Clock, census: Census) -> None:
         self._clock = clock
         self._census = census
         self._used_s = -inf
-        COLLECTOR.tune(census)
-        self._look()
+        if not FREE_THREADED:
+            COLLECTOR.tune(census)
+            self._look()
 
     def stop(self) -> None:
-        self._timer.cancel()
-        COLLECTOR.restore(self._census)
+        if not FREE_THREADED:
+            self._timer.cancel()
+            COLLECTOR.restore(self._census)
 
     def _look(self) -> None:
         used_s = sum(os.times()[:2])

@@ -1,6 +1,7 @@
 """The garbage collector is tuned while nodes are open, and restored afterwards."""
 
 import gc
+import sys
 import weakref
 from collections.abc import Iterator
 
@@ -59,6 +60,25 @@ def test_a_program_can_keep_its_own_setting() -> None:
         async with node(b):
             gc.set_threshold(5000, 5, 5)
         assert gc.get_threshold() == (5000, 5, 5)
+
+    run(main())
+
+
+@pytest.mark.parametrize("pretended", [False, True])
+def test_the_collector_of_a_free_threaded_build_is_left_alone(
+    monkeypatch: pytest.MonkeyPatch, pretended: bool
+) -> None:
+    if pretended:
+        monkeypatch.setattr("quorate.core.runtime.collector.FREE_THREADED", True)
+
+    def settings() -> object:
+        return gc.get_threshold(), gc.get_freeze_count()
+
+    async def main() -> None:
+        (a,) = await names("a")
+        before = settings()
+        async with node(a):
+            assert (settings() == before) == (pretended or "t" in sys.abiflags)
 
     run(main())
 
