@@ -7,10 +7,10 @@ Text that cannot be decoded is refused, never guessed at: the error names the fi
 """
 
 import codecs
-import os
 from pathlib import Path
 
 from quorate.core.errors import ConfigError
+from quorate.core.runtime.real import read_at_most
 
 _MARK = "\ufeff"
 _MARKS = (  # the mark of UTF-32-LE begins with the mark of UTF-16-LE
@@ -20,7 +20,6 @@ _MARKS = (  # the mark of UTF-32-LE begins with the mark of UTF-16-LE
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 _SAMPLE_BYTES = 4096
-_CHUNK_BYTES = 2**20
 
 
 def encoding_of(data: bytes) -> str:
@@ -67,16 +66,10 @@ def read_limited(path: str | Path, what: str, limit_bytes: int) -> bytes:
 
     Raises `ConfigError` as soon as there are more than `limit_bytes`, and `OSError` if the file cannot be read.
     """
-    chunks: list[bytes] = []
-    left = limit_bytes + 1
-    with open(path, "rb") as file:
-        if os.fstat(file.fileno()).st_size <= limit_bytes:  # a pipe has the size 0
-            while left and (chunk := file.read(min(left, _CHUNK_BYTES))):
-                chunks.append(chunk)
-                left -= len(chunk)
-            if left:
-                return b"".join(chunks)
-    raise ConfigError(f"{what} has more than {limit_bytes} bytes: check that it is the right one")
+    data = read_at_most(path, limit_bytes)
+    if data is None:
+        raise ConfigError(f"{what} has more than {limit_bytes} bytes: check that it is the right one")
+    return data
 
 
 def read_saved(path: str | Path, what: str, limit_bytes: int, *, strict: bool = True) -> str:
