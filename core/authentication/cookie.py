@@ -9,8 +9,12 @@ These sources are tried in order:
 A cookie file is refused if other users can read it, or if it belongs to anyone but this user or root. A file of root may
 be readable by its group, as Kubernetes mounts secrets that way.
 
-A file, a variable and an argument are read in the same way, since one is often filled from another. White space, a byte
-order mark and lines that begin with `#` are ignored. A text of a single line is always the cookie, whatever it begins with.
+A file, a variable and an argument are read in the same way, since one is often filled from another. The text may be in
+UTF-16. White space, a byte order mark, quotes, `QUORATE_COOKIE=` and lines that begin with `#` are ignored. A text of a
+single line is always the cookie, whatever it begins with.
+
+Nodes of earlier versions take a line as it is written, with its mark and quotes. A handshake has room for two keys. So a
+single cookie is also valid as it is written, and two cookies are valid only as they are written.
 
 While the cookie is rotated there are two, in any order: two lines of at least `MIN_BYTES` each, two variables, or a list.
 Two nodes link if they share one. Any other text of several lines is one cookie, so that a short line never lets anybody in.
@@ -29,16 +33,16 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from quorate.core.errors import CookieError
+from quorate.core.errors import ConfigError, CookieError
 from quorate.core.runtime.ports import Entropy
 from quorate.core.runtime.real import (
     belongs_to_root,
     create_private_file,
     file_mode,
     has_trusted_owner,
-    read_file,
 )
 from quorate.core.values.address import is_loopback
+from quorate.core.values.saved_text import decode_saved, encoding_of, read_limited, setting
 
 log = logging.getLogger("quorate.links")
 
@@ -51,6 +55,8 @@ _RANDOM_PREFIX = "quorate-random-"  # part of the protocol
 _LIMIT_BYTES = 4096
 _FILE_LIMIT_BYTES = 64 * 1024  # with comments
 _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
+_ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL)  # a line of an env file
+_VARIABLES = (COOKIE_VARIABLE.encode(), SECOND_VARIABLE.encode())
 _OTHERS = 0o077  # the permissions of the group and of other users
 _GROUP_READS = 0o040
 # 4 MiB and about 10 ms, once per process. More would stall the event loop, and slow every command. Part of the protocol.
@@ -68,10 +74,19 @@ class Keys:
     guessable: bool = field(default=False, repr=False)
 
 
+@dataclass(frozen=True, slots=True)
+class _Line:
+    """A cookie, and the bytes that nodes of earlier versions take for it."""
+
+    cookie: bytes = field(repr=False)
+    written: bytes = field(repr=False)
+
+
 class _Cookies(bytes):
     """One or two cookies, one per line. They have been read already, so none of them is taken for a comment."""
 
     each: tuple[bytes, ...]
+    lines: tuple[_Line, ...]
 
 
 Cookie = str | bytes | Sequence[str | bytes] | Keys
@@ -84,11 +99,11 @@ def keys_of(cookie: Cookie) -> Keys:
     given: Sequence[Any] = cookie if isinstance(cookie, list | tuple) else [cookie]
     if not all(isinstance(part, str | bytes) for part in given):
         raise CookieError("the cookie must be a str or bytes, the same on all nodes, or a list of two")
-    cookies = _parse(given, "the cookie").each
-    shortest = min(len(one.removeprefix(BOM_UTF8)) for one in cookies)
+    cookies = cookie if isinstance(cookie, _Cookies) else _parse(given, "the cookie")
+    shortest = min(len(line.cookie) for line in cookies.lines)
     if shortest < MIN_BYTES:
         log.warning("the cookie has only %d bytes, so it could be guessed: use %s", shortest, _ADVICE)
-    return Keys(tuple(map(_derive, cookies)), guessable=shortest < MIN_BYTES)
+    return Keys(tuple(map(_derive, cookies.each)), guessable=shortest < MIN_BYTES)
 
 
 def random_cookie(entropy: Entropy) -> str:
@@ -168,75 +183,126 @@ def read_cookie(path: Path) -> bytes:
         refused = _OTHERS & ~_GROUP_READS if belongs_to_root(path) else _OTHERS
         if mode & refused and sys.platform != "win32":  # Windows has no such bits
             raise CookieError(
-                f"other users can access the cookie file {path} (mode {mode:04o}): run `chmod 600 {path}`"
+                f"other users can access the cookie file {path} (mode {mode:04o}): run `chmod 600 {path}`. If it is "
+                "in a volume of a Kubernetes Secret, set `defaultMode: 0440` there, and `fsGroup` for the pod"
             )
         if not has_trusted_owner(path):
             raise CookieError(
                 f"the cookie file {path} belongs to another user: run `chown` on it, or use a file of your own"
             )
-        data = read_file(path, _FILE_LIMIT_BYTES + 1)
+        data = read_limited(path, f"the cookie file {path}", _FILE_LIMIT_BYTES)
     except FileNotFoundError as error:
         raise CookieError(
             f"the cookie file {path} does not exist: copy the cluster's cookie file there, with mode 0600"
         ) from error
     except OSError as error:
         raise CookieError(f"cannot read the cookie file {path}: {error.strerror or error}") from error
-    if len(data) > _FILE_LIMIT_BYTES:
-        raise CookieError(
-            f"the cookie file {path} has more than {_FILE_LIMIT_BYTES} bytes: check that it is the right one"
-        )
+    except ConfigError as error:
+        raise CookieError(str(error)) from None
     return _parse([data], f"the cookie file {path}")
 
 
 def _parse(texts: Sequence[str | bytes], what: str) -> _Cookies:
     """Return the one or two cookies in these texts. Raises `CookieError`."""
     data = [text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text for text in texts]
-    cookies = [one for text in data for one in _cookies_in(text, what)]
-    if not cookies:
+    lines = [line for text in data for line in _cookies_in(text, what)]
+    if not lines:
         raise CookieError(f"{what} is empty: put the cluster's cookie there")
-    if (size := max(map(len, cookies))) > _LIMIT_BYTES:
+    if (size := max(len(line.cookie) for line in lines)) > _LIMIT_BYTES:
         raise CookieError(
             f"{what} has {size} bytes, but a cookie has at most {_LIMIT_BYTES}: check that it is the right one"
         )
-    if len(cookies) > 2:
-        raise CookieError(f"{what} has {len(cookies)} cookies, but at most two are valid: remove the others")
-    if len(cookies) == 1 and not isinstance(data[0], _Cookies):
-        # Nodes of earlier versions take a byte order mark for a part of the cookie.
-        marked = [line.strip() for line in data[0].splitlines() if line.startswith(BOM_UTF8)]
-        cookies += [line for line in marked[:1] if line.removeprefix(BOM_UTF8).strip() == cookies[0]]
+    if len(lines) > 2:
+        raise CookieError(f"{what} has {len(lines)} cookies, but at most two are valid: remove the others")
+    if len({line.cookie for line in lines}) == 1:
+        cookies = list(dict.fromkeys([lines[0].cookie, lines[-1].written]))
+        if len(lines) == 2 and lines[0].written not in cookies:
+            cookies = [line.written for line in lines]
+    else:
+        cookies = [_unmarked(line.written) for line in lines]
+        if cookies != [line.cookie for line in lines]:
+            log.warning(
+                "%s has two cookies, so quotes, %s= and the bytes of UTF-16 count as a part of them: write two plain "
+                "lines in UTF-8, unless all nodes have the same text",
+                what,
+                COOKIE_VARIABLE,
+            )
     found = _Cookies(b"\n".join(cookies))
-    found.each = tuple(cookies)
+    found.each, found.lines = tuple(cookies), tuple(lines)
     return found
 
 
-def _cookies_in(text: bytes, what: str) -> Sequence[bytes]:
+def _cookies_in(text: bytes, what: str) -> Sequence[_Line]:
     if isinstance(text, _Cookies):
-        return text.each
-    lines = [bare for line in text.splitlines() if (bare := line.strip().removeprefix(BOM_UTF8).strip())]
-    if _is_utf16(text):
-        problem = f"{what} is in UTF-16, as PowerShell's `>` writes it: save it as UTF-8 or ASCII"
-        if len(lines) > 1:
-            raise CookieError(problem)
-        log.warning("%s. Until then, only an exact copy of it matches", problem)
-    cookies = _without_comments(lines, what)
-    if any(map(_is_shell_syntax, cookies)):
+        return text.lines
+    if encoding_of(text) != "utf-8":
+        return _wide_cookies_in(text, what)
+    written = {_unmarked(line): line for line in _lines_of(text)}
+    bare = [line for line in map(_unmarked, _lines_of(text)) if line]
+    kept = _without_other_variables(_without_comments(bare, what))
+    lines = [_Line(cookie, written[line]) for line in kept if (cookie := _unwrapped(line))]
+    if any(re.search(rb"\s#\s|^\$[({]", line.cookie) for line in lines):
         log.warning(
-            "%s has quotes around the cookie, or %s= before it. They count as a part of the cookie: remove them, unless "
-            "all nodes have them",
+            "%s has a comment behind the cookie, or a `$` that no shell has expanded. That counts as a part of the "
+            "cookie: leave only the cookie on its line",
             what,
-            COOKIE_VARIABLE,
         )
-    if len(cookies) < 2 or (len(cookies) == 2 and min(map(len, cookies)) >= MIN_BYTES):
-        return cookies
+    if len(lines) < 2 or (len(lines) == 2 and all(len(_unmarked(one.written)) >= MIN_BYTES for one in lines)):
+        return lines
     log.warning(
         "%s has %d lines, which count as one cookie together. Two cookies need two lines of at least %d bytes each, "
         "or %s",
         what,
-        len(cookies),
+        len(lines),
         MIN_BYTES,
         SECOND_VARIABLE,
     )
-    return [b"\n".join(cookies)]
+    whole = b"\n".join(kept)
+    return [_Line(whole, whole)]
+
+
+def _wide_cookies_in(text: bytes, what: str) -> Sequence[_Line]:
+    """The cookies in UTF-16 or UTF-32. Earlier versions split the bytes into lines, and accept one or two long ones."""
+    written = _lines_of(text)
+    accepted = len(written) <= 2 and all(len(line) >= MIN_BYTES for line in written)
+    try:
+        decoded = decode_saved(text, what)
+    except ConfigError as error:
+        if not accepted:
+            raise CookieError(str(error)) from None
+        return [_Line(line, line) for line in written]  # random bytes that begin like a mark
+    lines = _cookies_in(decoded.replace("\0", "").encode(), what)
+    if not accepted:
+        return lines
+    if len(written) > len(lines):
+        written = [line for line in written if not line.lstrip(b"\0\xfe\xff \t").startswith(b"#")]
+    if len(written) != len(lines):
+        return lines
+    return [_Line(line.cookie, raw) for line, raw in zip(lines, written, strict=True)]
+
+
+def _lines_of(text: bytes) -> list[bytes]:
+    """The lines that are not empty. They stay bytes, because a cookie need not be text."""
+    return [line.strip() for line in text.splitlines() if line.strip()]
+
+
+def _unmarked(line: bytes) -> bytes:
+    return line.removeprefix(BOM_UTF8).strip()
+
+
+def _unwrapped(line: bytes) -> bytes:
+    """The cookie in a line, without the syntax of a shell."""
+    if (found := _ASSIGNMENT.fullmatch(line)) and found[1] in _VARIABLES:
+        line = found[2]
+    return setting(line.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
+
+
+def _without_other_variables(lines: list[bytes]) -> list[bytes]:
+    """If the text is an env file with a cookie, drop its other settings. They are no secrets."""
+    names = [found[1] if (found := _ASSIGNMENT.fullmatch(line)) else None for line in lines]
+    if not any(name in _VARIABLES for name in names):
+        return lines
+    return [line for line, name in zip(lines, names, strict=True) if name is None or name in _VARIABLES]
 
 
 def _without_comments(lines: list[bytes], what: str) -> list[bytes]:
@@ -260,14 +326,3 @@ def _without_comments(lines: list[bytes], what: str) -> list[bytes]:
             SECOND_VARIABLE,
         )
     return [line for line in lines if not line.startswith(b"#")]
-
-
-def _is_utf16(text: bytes) -> bool:
-    """Whether this is mostly ASCII in UTF-16: every second byte is zero."""
-    even, odd = text[0::2].count(0), text[1::2].count(0)
-    return min(even, odd) == 0 and max(even, odd) > max(2, len(text) // 3)
-
-
-def _is_shell_syntax(cookie: bytes) -> bool:
-    quoted = len(cookie) > 1 and cookie[:1] == cookie[-1:] and cookie[:1] in b"'\""
-    return quoted or cookie.removeprefix(b"export ").startswith(f"{COOKIE_VARIABLE}=".encode())

@@ -21,6 +21,9 @@ from typing import Any, Self
 
 from quorate.core.errors import ConfigError
 from quorate.core.runtime.real import file_stamp, tls_context
+from quorate.core.values.saved_text import setting
+
+from .pem import Pem
 
 log = logging.getLogger("quorate.links")
 
@@ -83,8 +86,12 @@ class TLS:
         for what, path in (("certificate", cert), ("key", key), ("CA", ca)):
             if not file_stamp(path):
                 raise ConfigError(f"cannot find the {what} {path}: correct the path")
+        own = Pem.read(cert, "certificate", "CERTIFICATE")
+        secret = Pem.read(key, "key", "PRIVATE KEY")
+        trusted = Pem.read(ca, "CA", "CERTIFICATE")
         try:
-            server, client = (tls_context(cert, key, ca, server=side) for side in (True, False))
+            with own.for_openssl() as first, secret.for_openssl() as second, trusted.for_openssl() as third:
+                server, client = (tls_context(first, second, third, server=side) for side in (True, False))
             certificate = _rehearse(server, client)
         except ssl.SSLCertVerificationError as error:
             raise ConfigError(
@@ -92,6 +99,10 @@ class TLS:
                 "the CA that has signed it, or use a current certificate of this CA, valid for both servers and clients"
             ) from error
         except OSError as error:
+            if secret.has_password:
+                raise ConfigError(
+                    f"the key {key} has a password: write a copy without one, with `openssl pkey -in {key}`"
+                ) from error
             raise ConfigError(
                 f"cannot load the certificate {cert}, the key {key} and the CA {ca} ({error}): they must be complete "
                 "PEM files, and the key must be that of the certificate, without a password"
@@ -126,7 +137,9 @@ def resolve_tls(
     cert: Path | None = None, key: Path | None = None, ca: Path | None = None, *, env: Mapping[str, str]
 ) -> TLS | None:
     """Return the `TLS` from these files, or else from `VARIABLES`. None if there are none. Raises `ConfigError`."""
-    files = [given or env.get(name, "") for given, name in zip((cert, key, ca), VARIABLES, strict=True)]
+    files = [
+        given or setting(env.get(name, "")) for given, name in zip((cert, key, ca), VARIABLES, strict=True)
+    ]
     if all(files):
         return TLS(*files)
     if any(files):

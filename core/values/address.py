@@ -10,6 +10,8 @@ from typing import Self
 
 from quorate.core.errors import ConfigError
 
+from .passwords import without_password
+
 NAME_LIMIT = 255  # characters of a whole node name
 _APP = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,63}")
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.\-]*[A-Za-z0-9_.])?")
@@ -29,6 +31,7 @@ class Address:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `host:port`. Raises `ConfigError`."""
+        _require_one_address(text)
         return cls(*_host_and_port(text, text))
 
 
@@ -54,6 +57,7 @@ class NodeName:
             raise ConfigError(
                 f"node name {text[:40]!r}… has {len(text)} characters; at most {NAME_LIMIT} are allowed"
             )
+        _require_one_address(text)
         if len(text.split()) > 1:
             raise ConfigError(
                 f"{text!r} is not a valid node name, because it contains a space; separate several names by commas"
@@ -79,6 +83,20 @@ def parse_seed(text: str) -> tuple[Address, str | None]:
         name = NodeName.parse(text)
         return name.address, str(name)
     return Address.parse(text), None
+
+
+def _require_one_address(text: str) -> None:
+    """Refuse a URL and a list, whose colons would be taken for those of an IPv6 address."""
+    if "://" in text:
+        scheme = re.split(r"\W", text.partition("://")[0])[-1]
+        raise ConfigError(
+            f"{without_password(text)!r} has the scheme {scheme}://, but is to be an address, not a URL: "
+            "write host:port, or app@host:port for a node"
+        )
+    if "," in text:
+        raise ConfigError(
+            f"{text!r} has a comma, but is to be one address: give only one, or in a list, each as an item of its own"
+        )
 
 
 def _host_and_port(where: str, whole: str, lowest: int = 1) -> tuple[str, int]:

@@ -54,6 +54,7 @@ def test_a_file_that_others_can_use_is_refused_with_the_command_that_mends_it(
     with pytest.raises(CookieError) as raised:
         resolve(None if at_home else path, HOME=str(tmp_path))
     assert f"chmod 600 {path}" in str(raised.value)
+    assert "defaultMode" in str(raised.value)
     assert f"{mode:04o}" in str(raised.value)
 
 
@@ -226,18 +227,82 @@ def test_a_byte_order_mark_is_ignored_and_still_matches_a_node_that_counts_it(re
     assert read(marked + f"\n{NEW}".encode(), tmp_path) == keys_of([OLD, NEW])
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
-def test_a_file_in_utf_16_is_named_as_such(encoding, tmp_path, caplog) -> None:
-    with pytest.raises(CookieError, match="is in UTF-16"):
-        from_file(f"{OLD}\r\n".encode(encoding), tmp_path)
-    from_file(OLD.encode(encoding), tmp_path)
-    assert "is in UTF-16" in caplog.text
+def keys_of_second_release(text):
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    assert len(lines) <= 2
+    assert min(map(len, lines)) >= 16
+    return {hashlib.scrypt(line, salt=b"quorate cookie", n=4096, r=8, p=1, dklen=32) for line in lines}
 
 
-@pytest.mark.parametrize("line", [f'"{OLD}"', f"'{OLD}'", f"export QUORATE_COOKIE={OLD}"])
-def test_the_syntax_of_a_shell_is_pointed_out(line, tmp_path, caplog) -> None:
-    assert from_file(line.encode(), tmp_path) != keys_of(OLD)
-    assert "count as a part of the cookie" in caplog.text
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_a_file_from_powershell_has_the_same_cookies(encoding, tmp_path, caplog) -> None:
+    assert from_file(f"{OLD}\r\n".encode(encoding), tmp_path) == keys_of(OLD)
+    assert from_file(f"# für alle\r\n{OLD}\r\n{NEW}\r\n".encode(encoding), tmp_path) == keys_of([OLD, NEW])
+    assert not caplog.records
+
+
+def test_a_file_in_utf_16_that_is_cut_off_is_named_as_such(tmp_path) -> None:
+    with pytest.raises(CookieError, match="not valid UTF-16"):
+        from_file(f"{OLD}\r\n".encode("utf-16")[:-1], tmp_path)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f'"{OLD}"\r\n'.encode(),
+        f"'{OLD}'".encode("utf-8-sig"),
+        f"QUORATE_COOKIE={OLD}".encode(),
+        f'# the cookie of production\nexport QUORATE_COOKIE="{OLD}"\n'.encode(),
+        f"QUORATE_NODE=127.0.0.1:9100\nQUORATE_COOKIE={OLD}\n".encode(),
+        f"QUORATE_COOKIE={OLD}\nQUORATE_SECOND_COOKIE=\n".encode(),
+        f"{OLD}\xa0".encode(),
+        OLD.encode("utf-16"),
+        f"# the cookie of production\n{OLD}\n".encode("utf-16-be"),
+    ],
+)
+def test_a_wrapped_cookie_matches_the_plain_one_and_an_old_node_with_the_same_file(
+    text, tmp_path, caplog
+) -> None:
+    plain, written = from_file(text, tmp_path).each
+    assert (plain,) == keys_of(OLD).each
+    assert written in keys_of_second_release(text)
+    assert written not in keys_of(["# the cookie of production", "QUORATE_NODE=127.0.0.1:9100"]).each
+    assert from_argument(text, tmp_path).each == (plain, written)
+    assert [record for record in caplog.records if "is used as the cookie" not in record.message] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f'"{OLD}"\n"{NEW}"'.encode(),
+        f"QUORATE_COOKIE={OLD}\nQUORATE_SECOND_COOKIE={NEW}".encode(),
+        f"{OLD}\n{NEW}".encode("utf-16"),
+    ],
+)
+def test_two_wrapped_cookies_stay_as_an_old_node_reads_them_and_the_log_says_so(
+    text, tmp_path, caplog
+) -> None:
+    assert set(from_file(text, tmp_path).each) == keys_of_second_release(text)
+    assert caplog.text.count("count as a part of them") == 1
+
+
+def test_random_bytes_that_begin_like_a_mark_stay_a_cookie(tmp_path) -> None:
+    text = b"\xff\xfe" + bytes(range(200, 231))
+    assert set(from_file(text, tmp_path).each) == keys_of_second_release(text)
+
+
+@pytest.mark.parametrize(
+    "text", [b'""', b"QUORATE_COOKIE=", b'QUORATE_COOKIE=""\nQUORATE_NODE=127.0.0.1:9100']
+)
+def test_the_syntax_of_a_shell_alone_is_no_cookie(text, tmp_path) -> None:
+    with pytest.raises(CookieError, match="is empty"):
+        from_file(text, tmp_path)
+
+
+@pytest.mark.parametrize("line", [f"{OLD}  # production", "QUORATE_COOKIE=$(openssl rand -hex 32)"])
+def test_what_only_a_shell_would_remove_is_pointed_out(line, tmp_path, caplog) -> None:
+    from_file(line.encode(), tmp_path)
+    assert "counts as a part of the cookie" in caplog.text
 
 
 def test_a_huge_file_is_refused_without_being_read(tmp_path) -> None:

@@ -36,6 +36,9 @@ def test_a_name_is_read_and_written_back(text: str, app: str, host: str, port: i
         ("a@h", "no port"),
         ("a@:1", "not a valid host name"),
         ("a@h:1 b@h:2", "separate several names by commas"),
+        ("a@h:1,b@h:2", "has a comma"),
+        ("a@h:1, b@h:2", "has a comma"),
+        ("a@http://h:1", "the scheme http://"),
         ("a@b@c:1", "not a valid host name"),
         ("a@::1:9101", "brackets"),
         ("a@[x]:9101", "not a valid IPv6 address"),
@@ -68,3 +71,17 @@ def test_a_seed_is_a_name_or_an_address() -> None:
     assert parse_seed("h:1") == (Address("h", 1), None)
     with pytest.raises(ConfigError):
         parse_seed("h")
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("h:1,h:2", "has a comma"),
+        ("http://h:1/", "the scheme http://"),
+        ("redis://me:s3cret@h:1", "the scheme redis://"),
+    ],
+)
+def test_a_list_or_a_url_is_named_as_such(text: str, says: str) -> None:
+    with pytest.raises(ConfigError, match=says) as raised:
+        parse_seed(text)
+    assert "s3cret" not in str(raised.value)
