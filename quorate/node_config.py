@@ -12,6 +12,7 @@ from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, CookieError, Discovery, LinkConfig, RealEntropy, Runtime
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, keys_of, resolve_cookie
 from quorate.core.authentication.tls import TLS, TLSArgument, checked_tls
+from quorate.core.values.saved_text import setting
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import Labels, StateStore
 
@@ -165,7 +166,7 @@ def _store(store: object, *, named: bool) -> str | LogDatabase:
         )
     if not isinstance(store, str | LogDatabase):
         raise ConfigError(f"store must be a str, not a {type(store).__name__}. For example: {_DATABASES}")
-    if isinstance(store, str) and not store.strip():
+    if isinstance(store, str) and not (store := setting(store)):
         raise ConfigError(f"{what} is empty. Set it to an address: {_DATABASES}")
     return store
 
@@ -223,8 +224,9 @@ def _links(links: LinkConfig, listen_host: str | None, setup: StoreSetup) -> Lin
 def _on_voters(states: object, setup: StoreSetup) -> bool:
     if not isinstance(states, str | StateStore | None):
         raise ConfigError(f"states must be an address or a StateStore, not a {type(states).__name__}")
-    if states == "voters" and not (setup.engine in REPLICATED and setup.shared):
+    on_voters = isinstance(states, str) and setting(states) == "voters"
+    if on_voters and not (setup.engine in REPLICATED and setup.shared):
         raise ConfigError(
             'states="voters" needs the store raft or pysyncobj, and a data directory or a cluster to join'
         )
-    return states == "voters"
+    return on_voters

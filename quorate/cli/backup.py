@@ -12,6 +12,7 @@ import typer
 
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName
+from quorate.core.runtime.real import RealClock, RealEntropy, read_file, replace_private_file
 from quorate.core.values.passwords import without_password
 from quorate.loop import run_command
 
@@ -37,17 +38,44 @@ StatesFile = Annotated[
 ]
 
 
-def backup(at: At = None, access: Access = ACCESS) -> None:
-    """Write the whole store to stdout: quorate backup > FILE."""
-    if sys.stdout.isatty():
-        raise typer.BadParameter("a backup is not text: write it to a file, with > FILE")
+def backup(
+    at: At = None,
+    access: Access = ACCESS,
+    out: Annotated[
+        Path | None,
+        typer.Option(
+            help="The file to write, atomically and with mode 0600. Default: stdout.", metavar="FILE"
+        ),
+    ] = None,
+) -> None:
+    """Write the whole store to a file: quorate backup --out FILE."""
+    file = None if out is None or str(out) == "-" else _file_to_replace(out)
+    if file is None and sys.stdout.isatty():
+        raise typer.BadParameter("a backup is not text: write it to a file, with --out FILE")
     database = access.database()
     if database is not None and (access.store is not None or connect.chosen_node(at, access) is None):
         parts = [run_command(_backup_of(database))]
     else:
         parts = connect.backup_parts(at, access=access)
-    for part in parts:
-        sys.stdout.buffer.write(part)
+    if file is None:
+        sys.stdout.buffer.writelines(parts)
+        return
+    try:
+        replace_private_file(file, b"".join(parts))
+    except OSError as error:
+        raise CommandFailed(f"cannot write the backup to {out}: {error.strerror or error}") from error
+
+
+def _file_to_replace(out: Path) -> Path:
+    """The file that `--out` names, behind any links. Raises `ConfigError`."""
+    if out.exists() and not out.is_file():
+        raise ConfigError(
+            f"--out needs a file, but {out} is a directory, a pipe or a device. Without it, the backup goes to stdout"
+        )
+    file = out.resolve()
+    if not file.parent.is_dir():
+        raise ConfigError(f"there is no directory {file.parent} for the backup: create it first")
+    return file
 
 
 async def _backup_of(database: LogDatabase) -> bytes:
@@ -57,7 +85,6 @@ async def _backup_of(database: LogDatabase) -> bytes:
     from quorate.consensus.engines.raft.backup import encode_backup  # slow to import
     from quorate.consensus.engines.sql.copying import read_state
     from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
-    from quorate.core.runtime.real import RealClock
 
     try:
         machine = await read_state(database, RealClock())
@@ -97,7 +124,7 @@ def restore(
     if json:
         output.print_json(found)
     else:
-        typer.echo(
+        output.say(
             f"{data_dir} has {found['keys']:,} keys and {found['parked']:,} parked states. {how_to_start(name)}"
         )
 
@@ -123,20 +150,23 @@ def recover(
     columns = ("directory", "node", "cluster", "term", "entry", "keys")
     output.print_rows(columns, [[row[key] for key in columns] for row in found], numbers=columns[3:])
     if len({row["cluster"] for row in found}) > 1:
-        typer.echo(
-            "\nThese directories belong to different clusters, so none of them can replace another. Repeat this with the "
+        output.say()
+        output.say(
+            "These directories belong to different clusters, so none of them can replace another. Repeat this with the "
             "directories of the cluster that you want to continue."
         )
         return
     best = max(found, key=lambda row: (row["term"], row["entry"]))
     missing = set(best["voters"]) - {row["node"] for row in found}
     if missing:
-        typer.echo(
-            f"\nThe directories of {', '.join(sorted(missing))} are not in this list. They may have more, and their nodes may "
+        output.say()
+        output.say(
+            f"The directories of {', '.join(sorted(missing))} are not in this list. They may have more, and their nodes may "
             "still run. Go on only if they are lost for good. `restore` then says which states may be lost with them."
         )
-    typer.echo(
-        f"\n{best['directory']} has the most, or as much as any other. To continue with it, and with the "
+    output.say()
+    output.say(
+        f"{best['directory']} has the most, or as much as any other. To continue with it, and with the "
         f"parked states of all: quorate restore {shlex.join(row['directory'] for row in found)} --data-dir NEW --name {best['node']}"
     )
 
@@ -167,27 +197,21 @@ async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
 
 
 async def read_contents(source: Path, is_directory: bool) -> "Contents":
-    """Read a backup, or the data directory of a stopped node."""
+    """Read a backup, also through a link or from a pipe, or the data directory of a stopped node."""
     from quorate.consensus.engines.raft.backup import read_backup, read_directory
     from quorate.core.runtime.real_disk import RealDisk
 
-    disk = RealDisk(source if is_directory else source.parent)
     try:
         if is_directory:
-            return await read_directory(disk)
-        file = disk.open(source.name)
-        try:
-            if file.size() == 0:
-                raise CommandFailed(f"{source} is empty: `quorate backup` has failed when it was to write it")
-            return await read_backup(file.read(0, file.size()), str(source))
-        finally:
-            file.close()
+            with closing(RealDisk(source)) as disk:
+                return await read_directory(disk)
+        if not (data := read_file(source)):
+            raise CommandFailed(f"{source} is empty: `quorate backup` has failed when it was to write it")
+        return await read_backup(data, str(source))
     except FileNotFoundError as error:
         raise ConfigError(f"there is no file or directory {without_password(str(source))}") from error
     except ValueError as error:
         raise CommandFailed(f"{source} cannot be restored: {error}") from error
-    finally:
-        disk.close()
 
 
 async def found_cluster(
@@ -199,7 +223,6 @@ async def found_cluster(
 ) -> dict[str, object]:
     """Write the data directory of a node that founds a new cluster with these contents, and has the states that were `left`."""
     from quorate.consensus.engines.raft.backup import found_with
-    from quorate.core.runtime.real import RealClock, RealEntropy
     from quorate.core.runtime.real_disk import RealDisk
 
     async def fill(cluster_id: bytes) -> None:
@@ -234,7 +257,7 @@ async def _restore(
     source, contents = max(found.items(), key=lambda one: (one[1].term, one[1].index))
     if not is_directory:
         if where := _listed(_possibly_left(contents, latest=True)):
-            typer.echo(
+            output.say(
                 "quorate: a backup has checkpoints, but no state that was only in memory or parked on a node. So these "
                 f"singletons and partitions of entities continue from what they had saved: {where}",
                 err=True,
@@ -277,11 +300,11 @@ def _check_left(contents: "Contents", left: "LeftStates", *, force: bool) -> Non
                 f"directories that were not read{damaged}: {where}. Name the data directories of these nodes too. If they are "
                 "lost, use --force: what was not saved is then lost, and everything continues from its last checkpoint"
             )
-        typer.echo(
+        output.say(
             f"quorate: states that may have been parked on these nodes are lost{damaged}: {where}", err=True
         )
     if where := _listed({node: names for node, names in latest.items() if node not in lacking}):
-        typer.echo(
+        output.say(
             "quorate: these ran on nodes that have no data directory in the cluster, so they continue from what they had "
             f"saved: {where}",
             err=True,
@@ -309,7 +332,7 @@ async def found_with_states(
     floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision
     if not floor:
         if states_file is not None:
-            typer.echo(f"quorate: {source} has all states itself, so {states_file} is not used", err=True)
+            output.say(f"quorate: {source} has all states itself, so {states_file} is not used", err=True)
         return await found_cluster(contents, data_dir, name, left)
     file, named = states_file or source / replica.FILE, machine.get(journal.CLUSTER)
     try:
@@ -317,7 +340,7 @@ async def found_with_states(
     except OSError as error:
         if states_file is not None:
             raise CommandFailed(f"nothing was restored: {error}") from error
-        typer.echo(
+        output.say(
             f"quorate: the states on the voters are NOT restored, so their Durable classes will not start ({error}). To "
             f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",
             err=True,
@@ -361,7 +384,7 @@ def check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
 
 def _warn_of_earlier_states(contents: "Contents", without: Container[str] = ()) -> None:
     if where := _listed(_possibly_left(contents, latest=False, without=without)):
-        typer.echo(
+        output.say(
             f"quorate: earlier owners were killed or cut off. If they have left states for `reconcile`, those are not copied: {where}",
             err=True,
         )

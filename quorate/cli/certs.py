@@ -13,6 +13,8 @@ from quorate.core import ConfigError, NodeName
 from quorate.core.authentication.tls import CLIENTS, SCHEME
 from quorate.core.runtime.real import RealClock, create_private_file, read_file, write_file
 
+from . import output
+
 if TYPE_CHECKING:  # an extra
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
@@ -42,7 +44,7 @@ def make(
     if find_spec("cryptography") is None:
         raise ConfigError("`quorate certs` needs another package: pip install 'quorate[certs]'")
     for cert, key, ca in issue(directory, names, days=days):
-        typer.echo(f"--tls-cert {cert} --tls-key {key} --tls-ca {ca}")
+        output.say(f"--tls-cert {cert} --tls-key {key} --tls-ca {ca}")
 
 
 def issue(directory: Path, names: Sequence[str], *, days: float = 365) -> list[tuple[Path, Path, Path]]:

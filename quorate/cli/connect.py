@@ -11,6 +11,7 @@ from typing import Any
 from quorate.core import AdminClient, ConfigError, RemoteError, sleep
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
 from quorate.core.runtime.real import real_runtime
+from quorate.core.values.saved_text import setting
 from quorate.loop import run_command
 from quorate.operations.local_client import Client, LocalClient, require_port
 
@@ -37,7 +38,7 @@ def ask(
 
     For the default of `node`, see `chosen_node`. Raises `ConfigError`, `LinkError`, `CallTimeout`, `RemoteError`, `StoreError`.
     """
-    node = chosen_node(node or (os.environ.get(NODE_VARIABLE) if op in _OF_ONE_NODE else None), access)
+    node = chosen_node(node or (_node_variable() if op in _OF_ONE_NODE else None), access)
     if node is None and op in _OF_ONE_NODE:
         raise ConfigError(
             "this command concerns one node, so the store is not enough: add --node with one of those that `quorate members` lists"
@@ -147,9 +148,14 @@ def _another_version(node: str | None) -> ConfigError:
 
 def chosen_node(node: str | None, access: Access) -> str | None:
     """The node to ask, or None for the database: the first of `--node`, `--store`, their variables, and 127.0.0.1:9100."""
+    node = setting(node or "")
     if not node and access.store is None:
-        node = os.environ.get(NODE_VARIABLE)
+        node = _node_variable()
     return node or (DEFAULT_NODE if access.database() is None else None)
+
+
+def _node_variable() -> str:
+    return setting(os.environ.get(NODE_VARIABLE, ""))
 
 
 async def cookie_of(access: Access) -> Cookie:

@@ -7,18 +7,19 @@ from typing import Annotated
 import typer
 
 from . import connect
-from .options import DEFAULTS, Credentials
+from .options import DEFAULTS, Credentials, cleaned
 
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """Each field is one option, with the value as it was typed."""
+    """Each field is one option, with the value as it was typed, but for what an env file adds to it."""
 
     name: Annotated[
         str | None,
         typer.Option(
             help=f"The node's name and the address where it listens: app@host:port. Default: {connect.DEFAULT_NAME}; with a database, a new one.",
             metavar="NAME",
+            callback=cleaned,
         ),
     ] = None
     seed: Annotated[
@@ -30,6 +31,7 @@ class NodeOptions:
         typer.Option(
             help="How to find more nodes: file:PATH, dns:HOST:PORT, srv:NAME, kubernetes:SELECTOR:PORT or multicast.",
             metavar="HOW",
+            callback=cleaned,
         ),
     ] = None
     voters: Annotated[
@@ -56,6 +58,7 @@ class NodeOptions:
         str | None,
         typer.Option(
             help="voter (has a data directory, and may get a vote) or member (has none). Default: follows from --data-dir.",
+            callback=cleaned,
         ),
     ] = None
     store: Annotated[
@@ -63,6 +66,7 @@ class NodeOptions:
         typer.Option(
             help="Where the cluster keeps its names: raft (built in), postgresql://..., sqlite://PATH, memory, pysyncobj, or etcd://HOST:PORT,.../NAME.",
             envvar="QUORATE_STORE",
+            callback=cleaned,
         ),
     ] = "raft"
     states: Annotated[
@@ -74,7 +78,10 @@ class NodeOptions:
     ] = None
     credentials: Credentials = DEFAULTS
     preset: Annotated[
-        str, typer.Option(help="How fast failures are detected: local, lan or wan; the same on each node.")
+        str,
+        typer.Option(
+            help="How fast failures are detected: local, lan or wan; the same on each node.", callback=cleaned
+        ),
     ] = "lan"
     export: Annotated[
         list[str] | None,
@@ -99,10 +106,13 @@ class NodeOptions:
         ),
     ] = None
     zone: Annotated[
-        str, typer.Option(help="Where this node runs; for placement, --topology and `quorate members`.")
+        str,
+        typer.Option(
+            help="Where this node runs; for placement, --topology and `quorate members`.", callback=cleaned
+        ),
     ] = ""
     app_version: Annotated[
-        str, typer.Option(help="The version of your application; for `quorate members`.")
+        str, typer.Option(help="The version of your application; for `quorate members`.", callback=cleaned)
     ] = ""
     tag: Annotated[
         list[str] | None,
@@ -113,7 +123,9 @@ class NodeOptions:
     listen_host: Annotated[
         str | None,
         typer.Option(
-            help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.", metavar="HOST"
+            help="Where to listen, if not on the host in the name; 0.0.0.0 in a container.",
+            metavar="HOST",
+            callback=cleaned,
         ),
     ] = None
     topology: Annotated[
@@ -121,6 +133,7 @@ class NodeOptions:
         typer.Option(
             help="Who links with whom: on-demand, full-mesh, hidden, none (no port; needs a database), roles:web+jobs,jobs+jobs, or module:name of your own.",
             metavar="POLICY",
+            callback=cleaned,
         ),
     ] = "on-demand"
     watchdog: Annotated[
@@ -131,7 +144,10 @@ class NodeOptions:
         ),
     ] = False
     metrics: Annotated[
-        str | None, typer.Option(help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT")
+        str | None,
+        typer.Option(
+            help="Serve metrics for Prometheus at this address.", metavar="HOST:PORT", callback=cleaned
+        ),
     ] = None
     metrics_per_singleton: Annotated[
         bool, typer.Option("--metrics-per-singleton", help="Add metrics with the name of each singleton.")

@@ -14,6 +14,7 @@ from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import TLS, ConfigError, RealEntropy, resolve_cookie
 from quorate.core.authentication.tls import resolve_tls
+from quorate.core.values.saved_text import setting, settings
 
 STORE_VARIABLE = "QUORATE_STORE"
 
@@ -70,7 +71,9 @@ class Access(Credentials):
 
     def database(self) -> LogDatabase | None:
         """The database, not yet opened. Other stores in the variable are meant for `quorate node`. Raises `ConfigError`."""
-        database = database_at(os.environ.get(STORE_VARIABLE, "") if self.store is None else self.store)
+        database = database_at(
+            setting(os.environ.get(STORE_VARIABLE, "") if self.store is None else self.store)
+        )
         if database is None and self.store is not None:
             raise ConfigError(
                 "--store must be postgresql://... or sqlite://PATH. With any other store, ask a node: use --node"
@@ -114,9 +117,14 @@ def _is_group(parameter: inspect.Parameter) -> bool:
     return isinstance(parameter.annotation, type) and is_dataclass(parameter.annotation)
 
 
+def cleaned(text: str | None) -> str | None:
+    """The `callback` of an option whose value may come from an env file."""
+    return None if text is None else setting(text)
+
+
 def split(texts: list[str] | None) -> list[str]:
     """Split the values of a repeatable option, which may each be a list separated by commas."""
-    return [part.strip() for text in texts or () for part in text.split(",") if part.strip()]
+    return [part for text in texts or () for part in settings(text)]
 
 
 def tags_of(texts: list[str] | None) -> dict[str, str]:
