@@ -36,7 +36,7 @@ GROUPS = {
         "members": "List the nodes, and change which of them vote.",
     },
     "Recover": {
-        "backup": "Write the whole store to stdout.",
+        "backup": "Write the whole store to a file.",
         "restore": "Found a new cluster with the state of an old one.",
         "recover": "Compare the surviving data directories of a lost majority.",
         "accept-states": "Take a state store over, with whatever states it has.",
