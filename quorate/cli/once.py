@@ -7,12 +7,17 @@ import typer
 
 from quorate.core import ConfigError
 
+from .options import cleaned
+
 
 def once(
     name: Annotated[str, typer.Argument(help="Copies with the same name exclude each other.")],
     command: Annotated[list[str], typer.Argument(help="The command and its arguments, after --.")],
     store: Annotated[
-        str, typer.Option(help="postgresql://... or sqlite://...", metavar="URL", envvar="QUORATE_STORE")
+        str,
+        typer.Option(
+            help="postgresql://... or sqlite://...", metavar="URL", envvar="QUORATE_STORE", callback=cleaned
+        ),
     ],
     skip: Annotated[
         bool, typer.Option("--skip", help="If another copy runs, exit with 0 instead of waiting.")
