@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from .processes.cell import DEPENDENTS, Cell, subject_of
 from .processes.kernel import Kernel
-from .runtime.safe_logger import FIELDS, SafeLogger, Subject
+from .runtime.safe_logger import FIELDS, SafeLogger, Subject, escape_record
 from .scheduling.call_context import CURRENT_PID
 from .values.pid import Pid
 
@@ -60,6 +60,7 @@ def node_opened(kernel: Kernel) -> None:
     for name in list(logging.root.manager.loggerDict):
         if _is_ours(name):  # the filters of a logger do not apply to its children
             logging.getLogger(name).addFilter(_complete)
+            logging.getLogger(name).addFilter(escape_record)
 
 
 def node_closed(kernel: Kernel) -> None:

@@ -9,9 +9,11 @@ import logging
 import sys
 import traceback
 from collections.abc import Hashable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from .escapes import printable, printable_lines
 from .ports import Clock, Timer
 
 RECORDS_LIMIT = 20  # of one kind ...
@@ -37,10 +39,29 @@ class Subject:
     pid: object = None
 
     def fields(self) -> dict[str, Any]:
-        """The known parts as attributes of a record. All but the fence are text, which any handler can write."""
-        name = self.name if self.name is None or isinstance(self.name, str) else repr(self.name)
+        """The known parts as attributes of a record. All but the fence are printable text, which any handler can write."""
+        name = self.name
+        if name is not None:
+            name = printable(name if isinstance(name, str) else repr(name))
         values = self.node, name, self.fence or None, None if self.pid is None else str(self.pid)
         return {key: value for key, value in zip(FIELDS, values, strict=True) if value is not None}
+
+
+def escape_record(record: logging.LogRecord) -> bool:
+    """A filter that escapes the control characters in a record of the library, whose arguments may be users' text.
+
+    Only tracebacks, and records whose format string has a line break, keep theirs. A record that needs no escape is not changed.
+    """
+    with suppress(Exception):  # a user's `__str__` may raise; the handler reports that
+        text = record.getMessage()
+        escaped = printable_lines(text) if "\n" in str(record.msg) else printable(text)
+        if escaped != text:
+            record.msg, record.args = escaped, ()
+        if record.exc_info and not record.exc_text:
+            trace = logging.Formatter().formatException(record.exc_info)
+            if (escaped := printable_lines(trace)) != trace:
+                record.exc_text = escaped
+    return True
 
 
 class SafeLogger:
@@ -50,6 +71,7 @@ class SafeLogger:
 
     def __init__(self, name: str) -> None:
         self._logger = logging.getLogger(name)
+        self._logger.addFilter(escape_record)
 
     def is_enabled(self, level: int) -> bool:
         return self._logger.isEnabledFor(level)

@@ -6,9 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from quorate.core import Subject
-from quorate.core.runtime.safe_logger import NAMES_LIMIT, Summaries
+from quorate.core.runtime.real import real_runtime
+from quorate.core.runtime.safe_logger import NAMES_LIMIT, SafeLogger, Summaries
 from quorate.jepsen_like import Simulation, simulate
-from tests.support import ManualClock
+from tests.support import ManualClock, run
 
 
 def fail(summaries: Summaries, name: object, error: Exception | None = None, kind: str = "") -> None:
@@ -75,3 +76,23 @@ def test_errors_of_one_type_from_different_places_are_not_summarised(
             fail()
         summaries.about("quorate.test", Subject("a", name)).error("%s crashed", name, exc_info=raised.value)
     assert caplog.messages == ["first crashed", "second crashed"]
+
+
+def test_users_text_in_a_record_is_escaped(caplog: pytest.LogCaptureFixture) -> None:
+    log = SafeLogger("quorate.test")
+    log.warning("%s and %r: 100%%", "a\n\x1b[2J%s", "b\n")
+    log.warning("stack:\n%s", "one\ntwo\x1b", exc_info=ValueError("\x1b]0;title\x07"))
+    assert caplog.messages == [r"a\n\x1b[2J%s and 'b\n': 100%", "stack:\none\ntwo\\x1b"]
+    assert r"ValueError: \x1b]0;title\x07" in caplog.text
+
+
+def test_a_summary_has_no_control_characters_of_names(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        summaries = Summaries(real_runtime().clock)
+        for name in ("a\x1b[2J", "b\nc"):
+            summaries.about("quorate.test", Subject("node", name)).warning("%s has failed", name)
+        summaries.flush()
+
+    run(main())
+    assert caplog.messages[-1] == r"1 more (b\nc) like this: a\x1b[2J has failed"
+    assert vars(caplog.records[0])["quorate_name"] == r"a\x1b[2J"
