@@ -35,7 +35,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from quorate.consensus import KEY_LIMIT_BYTES
-from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical
+from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical, safe_repr
 from quorate.hashing import hash64
 
 NAMES = b"n/"
@@ -119,7 +119,9 @@ def identity_key(kind: str) -> bytes:
 def entity_key(partition: bytes, key: bytes) -> bytes:
     """The key of an entity's checkpoint. Raises `TooLarge`."""
     if len(data := b"%s%s\0%s" % (ENTITIES, partition, key)) > KEY_LIMIT_BYTES:
-        raise _too_long(data, KEY_LIMIT_BYTES)
+        raise too_long(
+            key, len(data) - KEY_LIMIT_BYTES, " for an entity or a partitioned singleton of this class"
+        )
     return data
 
 
@@ -140,14 +142,21 @@ def encode_name(name: object) -> bytes:
     except UnicodeEncodeError as error:
         raise EncodeError(f"the name {name!r:.100} is not valid text: {error.reason}", "name") from None
     if len(data) > _LIMIT_BYTES:
-        raise _too_long(data, _LIMIT_BYTES)
+        raise too_long(data, len(data) - _LIMIT_BYTES)
     return data
 
 
-def _too_long(data: bytes, limit_bytes: int) -> TooLarge:
+def too_long(name: bytes, excess_bytes: int, purpose: str = "") -> TooLarge:
+    """The error for an encoded name that makes a key too long. Its sizes are those of the user's text, without the type byte."""
+    size_bytes = len(name) - 1
+    limit_bytes = size_bytes - excess_bytes
+    if name[:1] == _TEXT:
+        what = f"the name {safe_repr(name[1:200].decode(errors='ignore'), 40)} has {size_bytes:,} bytes"
+    else:
+        what = f"a name that is not text has {size_bytes:,} bytes when it is encoded"
     return TooLarge(
-        f"a name of {len(data)} bytes is over the limit of {limit_bytes}; use a shorter name",
-        size_bytes=len(data),
+        f"{what}, over the limit of {limit_bytes:,}{purpose}; use a shorter name",
+        size_bytes=size_bytes,
         limit_bytes=limit_bytes,
     )
 
