@@ -24,6 +24,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
+from quorate.registry.entities.literals import text_of_name
 from quorate.registry.records.job_records import RESULTS
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.statuses import PAUSED
@@ -250,7 +251,7 @@ def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
     yield _Sample("jobs_failed", counts.failed)
     yield _Sample("jobs_paused", counts.paused)
     for job in (*counts.troubled, *counts.others):
-        name = job.singleton if isinstance(job.singleton, str) else repr(job.singleton)
+        name = text_of_name(job.singleton)
         labels = {"name": name, "method": job.job or ""}  # Prometheus has its own label "job"
         yield _Sample("job_late_seconds", job.late_s, labels)
         yield _Sample("job_failed", job.failed and job.state != PAUSED, labels)
@@ -287,7 +288,7 @@ def _singleton_samples(node: Node, names: list[bytes]) -> list[_Sample]:
         status = node.singletons.status_of(name)
         if status is None:  # it was removed during the scrape
             continue
-        labels = {"name": name if isinstance(name, str) else repr(name), "kind": status.kind}
+        labels = {"name": text_of_name(name), "kind": status.kind}
         if status.failed_starts:
             samples.append(_Sample("singleton_failed_starts", status.failed_starts, labels))
         if status.owner == node.name:

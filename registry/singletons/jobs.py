@@ -121,6 +121,10 @@ class Jobs:
         found = self.described([item for item in changed if item is not None])
         return [status for status in found if job is None or job == (status.job or FUNCTION)]
 
+    async def has(self, singleton: object) -> bool:
+        """Whether a singleton or scheduler of this name has jobs. Raises `NoQuorum`."""
+        return any(map(_declared, await self._items(encode_name(term_of(singleton)))))
+
     async def _items(self, name: bytes) -> builtins.list[KeyValue]:
         own = await self._store.get(JOBS + name)
         return [own] if own is not None else await self._store.range(scheduled_key(name, ""))

@@ -147,7 +147,7 @@ class Singletons:
             raise ConfigError(f"apart must be a str that the siblings have in common, not {apart!r:.200}")
         return await self._get(name, {"where": where, "apart": apart}, timeout_s)
 
-    async def ensure_exported(self, name: str, kind: str, where: Where, apart: str | None) -> str | None:
+    async def ensure_exported(self, name: object, kind: str, where: Where, apart: str | None) -> str | None:
         """`ensure` for the command line, with the name under which any node exports the class.
 
         Returns why no node can take the singleton now, or None. Raises as `ensure` does.
