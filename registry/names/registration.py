@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
-from quorate.consensus import KeyValue
-from quorate.core import Codec, ConfigError, DecodeError, EncodeError, GenServer, Pid, record, split
+from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
+from quorate.core import Codec, ConfigError, DecodeError, EncodeError, GenServer, Pid, TooLarge, record, split
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name, qualified
 
@@ -96,12 +96,23 @@ def term_of(name: object) -> object:
 
 
 def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> bytes:
-    """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored."""
+    """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored, and `TooLarge`."""
     try:
-        return codec.encode([pid, metadata, attempt], "name record")
+        data = codec.encode([pid, metadata, attempt], "name record")
+        if len(data) <= VALUE_LIMIT_BYTES:
+            return data
     except EncodeError:
         codec.encode(metadata, "metadata")  # its error names the part of the metadata
         raise
+    except TooLarge:
+        pass
+    size_bytes = len(codec.encode(metadata, "metadata"))
+    limit_bytes = VALUE_LIMIT_BYTES - len(codec.encode([pid, None, attempt])) + 1
+    raise TooLarge(
+        f"metadata of {size_bytes:,} bytes is over the limit of {limit_bytes:,}; nothing was changed",
+        size_bytes=size_bytes,
+        limit_bytes=limit_bytes,
+    )
 
 
 def decode_entry(codec: Codec, item: KeyValue) -> Entry:

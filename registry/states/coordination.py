@@ -14,9 +14,9 @@ A change is computed from this node's copy, and its only guard is that the head 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from quorate.consensus import OPS_LIMIT, Delete, Get, KeyValue, Op, Put, Store, unchanged
+from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, KeyValue, Op, Put, Store, unchanged
 from quorate.core import QuorateError, TooLarge
-from quorate.registry.records.keys import PARTS, sized
+from quorate.registry.records.keys import PARTS, sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import buckets
@@ -120,6 +120,11 @@ class CoordinationStates:
             try:
                 result = await self._groups.txn(self._store.session.id, [guard], then, [Get(head)])
             except TooLarge as error:
+                if (excess_bytes := len(head + sized(key)) + 1 - KEY_LIMIT_BYTES) > 0:
+                    name = key or owner.removeprefix(REMINDERS)
+                    raise too_long(
+                        name, excess_bytes, " for a state or reminders in the coordination store"
+                    ) from None
                 raise buckets.too_large(
                     "one change would rewrite", error.size_bytes, error.limit_bytes
                 ) from None

@@ -19,10 +19,21 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from quorate.consensus import OPS_LIMIT, Delete, Get, Op, Overloaded, Put, Store, StoreError, unchanged
+from quorate.consensus import (
+    KEY_LIMIT_BYTES,
+    OPS_LIMIT,
+    Delete,
+    Get,
+    Op,
+    Overloaded,
+    Put,
+    Store,
+    StoreError,
+    unchanged,
+)
 from quorate.core import BackgroundTasks, ProcessNode, QuorateError, TooLarge, node_itself, sleep, timeout
 from quorate.core.processes.calls import Request
-from quorate.registry.records.keys import sized
+from quorate.registry.records.keys import sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import journal, replica
@@ -172,6 +183,8 @@ class VoterStates:
             return None
         ops: list[Op] = [Put(key, text)]
         path = RECORDS + owner + head.mod_revision.to_bytes(8, "big")
+        if len(path) + 2 > KEY_LIMIT_BYTES:
+            return None
         for number, (state, changes) in enumerate(write.states.items()):
             try:
                 record = journal.encode_record(owner + sized(state), changes)
@@ -194,6 +207,9 @@ class VoterStates:
                     await self._database.close()
 
     async def _write(self, owner: bytes, fence: Fence, record: bytes | None) -> None:
+        excess_bytes = len(RECORDS + sized(owner)) + 8 - KEY_LIMIT_BYTES
+        if excess_bytes > 0 and (record is not None or len(FENCES + owner) > KEY_LIMIT_BYTES):
+            raise too_long(owner, excess_bytes, " for a state on the voters")
         if record is not None:
             if self._size_bytes() >= journal.LIMIT_BYTES:
                 raise Overloaded(
