@@ -401,10 +401,9 @@ def belongs_to_root(path: str | Path) -> bool:
     return os.stat(path).st_uid == 0
 
 
-def read_file(path: str | Path, limit_bytes: int = -1) -> bytes:
-    """The content of a file, or its first `limit_bytes`. Raises `OSError`."""
-    with Path(path).open("rb") as file:
-        return file.read(limit_bytes)
+def read_file(path: str | Path) -> bytes:
+    """The content of a file. Raises `OSError`."""
+    return Path(path).read_bytes()
 
 
 def read_at_most(path: str | Path, limit_bytes: int) -> bytes | None:
