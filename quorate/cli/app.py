@@ -193,7 +193,7 @@ def names(
         return
     rows = [
         [
-            entry["name"],
+            output.listed(entry),
             entry["node"] or "nowhere",
             entry["pid"] or f"singleton {entry['kind']}",
             entry["fence"],
@@ -206,7 +206,7 @@ def names(
 @app.command()
 @with_options
 def whereis(
-    name: Annotated[str, typer.Argument(help="A registered name or a singleton.")],
+    name: Annotated[str, typer.Argument(help="A registered name or a singleton, as it is listed.")],
     at: At = None,
     access: Access = ACCESS,
     json: Json = False,
@@ -218,11 +218,15 @@ def whereis(
     entry = _expect(dict, found, "whereis")
     if "owner" in entry:  # a singleton, possibly without an owner yet
         kept = ("name", "fence", "kind", "assigned", "pin", "paused", "failed")
-        entry = {"node": entry["owner"], **{key: entry.get(key) for key in kept}}
+        entry = {
+            "node": entry["owner"],
+            **{key: entry.get(key) for key in kept},
+            "listed": output.listed(entry),
+        }
     if json:
         output.print_json(entry)
     else:
-        shown = {"name": "", "node": "", "pid": "", "fence": ""} | entry
+        shown = {"node": "", "pid": "", "fence": ""} | entry | {"name": output.listed(entry)}
         shown["node"] = shown["node"] or output.why_nowhere(entry)
         columns = ("name", "node", "pid", "fence") if shown["pid"] else ("name", "node", "fence")
         output.print_rows(columns, [[shown[key] for key in columns]], numbers=("fence",))
@@ -246,7 +250,7 @@ def drain(
         output.print_json(report)
         return
     found = _expect(dict, report, "drain")
-    typer.echo(output.drain_result(int(found.get("handed_over") or 0), found.get("left") or ()))
+    output.say(output.drain_result(int(found.get("handed_over") or 0), found.get("left") or ()))
     if found.get("ends") is False:
         typer.echo("the node accepts no more singletons, and runs until its program stops it")
 

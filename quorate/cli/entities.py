@@ -69,7 +69,7 @@ def _print_classes(found: list[dict[str, Any]], json: bool) -> None:
     else:
         rows = [
             [
-                _printable(one["class"]),
+                one["class"],
                 "at least " * bool(one["missing"]) + f"{one['count']:,}",
                 f"{one['running']:,}",
             ]
@@ -107,14 +107,14 @@ def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool)
     if json:
         output.print_json(found)
     else:
-        facts = {name: _printable(found[name]) for name in ("class", "key", "partition", "owner")}
+        facts = {name: found[name] for name in ("class", "key", "partition", "owner")}
         facts["running"] = {True: f"yes, with the fence {found['fence']}", False: "no"}.get(
             found["running"], "unknown"
         )
-        reminders = [_printable(_reminder(one)) for one in found["reminders"]]
+        reminders = [_reminder(one) for one in found["reminders"]]
         output.print_facts([*facts.items(), ("reminders", reminders), ("state_version", found["version"])])
         lines = json_module.dumps(found["state"], indent=2, ensure_ascii=False).split("\n")
-        print("", *map(_printable, lines), sep="\n")
+        print("", *map(_with_json_escapes, lines), sep="\n")
         if found["omitted"]:
             print(f"{found['omitted']:,} values and rows are left out, because the state is over 1 MiB")
     _require_complete(found["missing"])
@@ -129,19 +129,19 @@ def _reminder(one: Mapping[str, Any]) -> str:
 
 
 def _delete(node: str | None, access: Access, kind: str, key: str, *, yes: bool, json: bool) -> None:
-    if not yes and not output.confirms(_printable(f"Delete the state and the reminders of {key} ({kind})?")):
+    if not yes and not output.confirms(f"Delete the state and the reminders of {key} ({kind})?"):
         raise CommandFailed("nothing was deleted")
     if not run_command(_ask(node, access, "delete_entity", [kind, key])):
         raise CommandFailed(_no_entity(kind, key))
     if json:
         output.print_json({"class": kind, "key": key, "deleted": True})
     else:
-        print(_printable(f"{key} ({kind}) was deleted"))
+        output.say(f"{key} ({kind}) was deleted")
 
 
 def _no_entity(kind: str, key: str) -> str:
     hint = f". If the key is text, write \"'{key}'\"" if key.lstrip("-").replace(".", "", 1).isdigit() else ""
-    return _printable(f"{kind} has no entity {key}{hint}")
+    return f"{kind} has no entity {key}{hint}"
 
 
 def _require_complete(missing: Sequence[Mapping[str, Any]]) -> None:
@@ -152,14 +152,13 @@ def _require_complete(missing: Sequence[Mapping[str, Any]]) -> None:
     sys.stdout.flush()
     for why, some in numbers.items():
         which = f"partition{'s' * (len(some) > 1)} {output.some_names(list(some))}"
-        print(_printable(f"quorate: the answer is incomplete for {which}: {why}"), file=sys.stderr)
+        output.say(f"quorate: the answer is incomplete for {which}: {why}", err=True)
     if numbers:
         raise typer.Exit(UNREACHABLE)
 
 
-def _printable(value: object) -> str:
-    """A value as text, with JSON's escapes for all characters that are not printable."""
-    text = "" if value is None else str(value)
+def _with_json_escapes(text: str) -> str:
+    """A line of JSON without characters that are not printable."""
     return "".join(one if one.isprintable() else json_module.dumps(one)[1:-1] for one in text)
 
 

@@ -48,7 +48,7 @@ def jobs(
     elif found:
         _print(found)
     else:
-        typer.echo(f"no jobs of a name that begins with {prefix!r}" if prefix else "no jobs")
+        output.say(f"no jobs of a name that begins with {prefix!r}" if prefix else "no jobs")
 
 
 @jobs_app.command()
@@ -85,11 +85,11 @@ def _change(action: str, name: str, job: str | None, at: At, access: Access, jso
         output.print_json(found)
         return
     for one in found:
-        typer.echo(f"{_label(one)} {then}")
+        output.say(f"{_label(one)} {then}")
         if one["problem"]:
-            typer.echo(f"{_label(one)}: {one['problem']}")
+            output.say(f"{_label(one)}: {one['problem']}")
         elif action in ("resume", "reset") and one["state"] == "paused":
-            typer.echo(f"{_label(one)}: it is still paused, or its singleton is")
+            output.say(f"{_label(one)}: it is still paused, or its singleton is")
 
 
 def _print(found: list[dict[str, Any]]) -> None:
@@ -98,7 +98,8 @@ def _print(found: list[dict[str, Any]]) -> None:
         f"{_label(one)}: {text}" for one in found for text in (one["problem"], one["last_error"]) if text
     ]
     if notes:
-        typer.echo("\n" + "\n".join(notes))
+        for line in ("", *notes):
+            output.say(line)
 
 
 def _row(one: dict[str, Any]) -> list[object]:
@@ -106,7 +107,7 @@ def _row(one: dict[str, Any]) -> list[object]:
     if one["running_since"] and one["state"] != "running":
         state += ", still running"
     return [
-        one["singleton"],
+        output.listed(one, "singleton"),
         one["job"] or "-",
         one["schedule"],
         state,
@@ -119,7 +120,7 @@ def _row(one: dict[str, Any]) -> list[object]:
 
 
 def _label(one: dict[str, Any]) -> str:
-    return " ".join(filter(None, (one["singleton"], one["job"])))
+    return " ".join(filter(None, (output.listed(one, "singleton"), one["job"])))
 
 
 def _time(text: str | None) -> str:

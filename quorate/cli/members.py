@@ -163,4 +163,4 @@ def _change(
     if json:
         output.print_json({"changed": not dry_run, "result": done})
     else:
-        typer.echo(done)
+        output.say(done)

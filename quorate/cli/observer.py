@@ -106,7 +106,8 @@ class Observer(Node):
 
     async def _node_of_process(self, args: Any) -> object:
         text = str(args[0])
-        owner = inspection.owner_of(self, self.registry, self.singletons, text) or inspection.node_in(text)
+        name = await inspection.name_of_process(self, self.registry, self.singletons, text)
+        owner = inspection.owner_of(self, self.registry, self.singletons, name) or inspection.node_in(text)
         if owner is None:
             raise NoProcess(f"the cluster has no name {text!r}. For a process of one node, add --node")
         return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}

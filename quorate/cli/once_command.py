@@ -16,6 +16,7 @@ from typing import Any
 
 from quorate.consensus.engines.sql.address import database_at
 from quorate.core import ConfigError, GenServer
+from quorate.core.runtime.escapes import printable
 from quorate.core.runtime.guard import EXPIRED, REFUSED, UNGUARDED
 from quorate.core.runtime.guarded_child import Ending, GuardedChild, can_guard
 from quorate.core.values.exports import declared
@@ -173,4 +174,4 @@ class Once:
 
 
 def _say(text: str) -> None:
-    print(f"quorate: {without_quoted_passwords(text)}", file=sys.stderr, flush=True)
+    print(f"quorate: {printable(without_quoted_passwords(text))}", file=sys.stderr, flush=True)

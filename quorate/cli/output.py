@@ -78,6 +78,11 @@ def console() -> Console:
     return PlainConsole() if sys.stdout.isatty() else PlainConsole(width=_PIPED_WIDTH)
 
 
+def listed(entry: Mapping[str, Any], key: str = "name") -> str:
+    """The name in a node's reply, in the form that commands take. Nodes of earlier releases send only `key`."""
+    return str(entry.get("listed", entry.get(key)))
+
+
 def some_names(names: Sequence[object]) -> str:
     """Return the first names, and the number of the others, for use in a sentence."""
     more = len(names) - _LISTED_NAMES
@@ -191,7 +196,7 @@ def print_status(status: Mapping[str, Any]) -> None:
 
 
 def _print_names_and_classes(status: Mapping[str, Any]) -> None:
-    if rows := [[one["name"], one["node"], one["fence"]] for one in status["names"]]:
+    if rows := [[listed(one), one["node"], one["fence"]] for one in status["names"]]:
         console().print()
         print_rows(("name", "held on", "fence"), rows, numbers=("fence",))
     if status["more_names"]:
@@ -272,7 +277,7 @@ def print_singletons(singletons: Sequence[Mapping[str, Any]], *, up_to_date: boo
             )
         if item.get("cannot_move"):
             notes.append(f"cannot move: {item['cannot_move']}")
-        rows.append([item.get("name"), owner or nowhere, item.get("fence") or "", ", ".join(notes)])
+        rows.append([listed(item), owner or nowhere, item.get("fence") or "", ", ".join(notes)])
     where = "runs on" if up_to_date else "last known on"
     print_rows(("singleton", where, "fence", ""), rows, numbers=("fence",))
 

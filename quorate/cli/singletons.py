@@ -11,7 +11,7 @@ from .options import ACCESS, Access, At, Json, split, tags_of
 ANSWER_S = 90.0  # a removed singleton may take 70 s to stop
 ACCEPT_S = 600.0  # each singleton and partition takes two writes
 
-Singleton = Annotated[str, typer.Argument(help="A singleton.")]
+Singleton = Annotated[str, typer.Argument(help="A singleton, as `quorate singletons` lists it.")]
 
 
 def singletons(
@@ -48,12 +48,21 @@ def ensure(
     json: Json = False,
 ) -> None:
     """Have a singleton run from now on. If it exists, the options replace its conditions."""
+    from quorate.operations.typed_names import readings  # slow to import, and not needed by other commands
+
     if not name:
         raise typer.BadParameter("the name is empty", param_hint="NAME")
     args = [name, kind, split(role), split(zone), tags_of(tag), apart]
     why = connect.ask(at, "ensure", args, access=access, timeout_s=ANSWER_S)
     then = f", but no node can take it now: {why}" if why else "; `quorate singletons` shows where it runs"
-    _say(json, {"name": name, "no_node": why}, f"{name} exists{then}")
+    shown = name if json or len(readings(name)) == 1 else _listed(name, at, access)
+    _say(json, {"name": name, "no_node": why}, f"{shown} exists{then}")
+
+
+def _listed(name: str, at: At, access: Access) -> str:
+    """Shows whether a name such as 18 was taken for text."""
+    found = connect.ask(at, "whereis", name, access=access)
+    return output.listed(found) if isinstance(found, dict) else name
 
 
 def move(
@@ -75,7 +84,7 @@ def move(
     if json:
         output.print_json({"name": name, "node": to})
     else:
-        typer.echo(
+        output.say(
             f"{name} is pinned to {to}, and moves there as soon as that node can run it"
             if to
             else f"{name} is no longer pinned, and runs where the cluster places it"
@@ -147,4 +156,4 @@ def _say(json: bool, found: dict[str, object], text: str) -> None:
     if json:
         output.print_json(found)
     else:
-        typer.echo(text)
+        output.say(text)

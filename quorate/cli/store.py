@@ -52,7 +52,7 @@ def copy(
     if json:
         output.print_json(found)
     else:
-        typer.echo(f"{new.where} has {found['keys']:,} keys. {new.how_to_start}")
+        output.say(f"{new.where} has {found['keys']:,} keys. {new.how_to_start}")
 
 
 @store_app.command()
@@ -67,7 +67,7 @@ def raise_fences(
     if json:
         output.print_json(found)
     else:
-        typer.echo(
+        output.say(
             f"All fences in {found['store']} are above {found['above']} from now on. It has {found['keys']:,} keys. "
             "Start the nodes"
         )

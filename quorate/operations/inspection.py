@@ -8,6 +8,9 @@ from typing import Any
 from quorate.core import NoProcess, Pid, ProcessNode, safe_repr, slices
 from quorate.members import Member
 from quorate.registry import Entry, Listed, Registry, Singletons, SingletonStatus
+from quorate.registry.entities.literals import text_of_name
+
+from .typed_names import name_meant
 
 SHOWN = 20
 _AT_A_TIME = 2_000  # processes examined in one turn of the event loop
@@ -104,13 +107,13 @@ def labels(found: Member | None) -> dict[str, Any]:
 
 def singleton(found: SingletonStatus) -> dict[str, Any]:
     """Describe a singleton."""
-    return asdict(found) | {"name": plain(found.name)}
+    return asdict(found) | _named(found.name)
 
 
 def registered(found: Entry) -> dict[str, Any]:
     """Describe the owner of a name."""
     return {
-        "name": plain(found.name),
+        **_named(found.name),
         "node": found.pid.node,
         "pid": str(found.pid),
         "fence": found.fence,
@@ -121,7 +124,7 @@ def registered(found: Entry) -> dict[str, Any]:
 def listed(found: Listed) -> dict[str, Any]:
     """Describe a name of the cluster."""
     return {
-        "name": plain(found.name),
+        **_named(found.name),
         "node": found.node,
         "pid": str(found.pid) if found.pid is not None else None,
         "fence": found.fence,
@@ -130,9 +133,9 @@ def listed(found: Listed) -> dict[str, Any]:
     }
 
 
-def plain(name: object) -> object:
-    """A name as a value that JSON has too, or as text."""
-    return name if isinstance(name, str | int | bytes) else repr(name)
+def _named(name: object) -> dict[str, object]:
+    """A name as a value that JSON has too, or as text; and in the form that commands list and take."""
+    return {"name": name if isinstance(name, str | int | bytes) else repr(name), "listed": text_of_name(name)}
 
 
 def _plain_parts(value: object) -> object:
@@ -142,11 +145,22 @@ def _plain_parts(value: object) -> object:
     if isinstance(value, list | tuple):
         return [_plain_parts(part) for part in value]
     if isinstance(value, dict):
-        return {str(key): _plain_parts(part) for key, part in value.items()}
+        found = {str(key): _plain_parts(part) for key, part in value.items()}
+        return found if len(found) == len(value) else _plain_parts(list(value.items()))  # as for 1 and "1"
     return safe_repr(value)
 
 
-def owner_of(node: ProcessNode, registry: Registry, singletons: Singletons, name: str) -> Pid | str | None:
+async def name_of_process(node: ProcessNode, registry: Registry, singletons: Singletons, text: str) -> object:
+    """The local name, registered name or singleton that a text stands for, as far as this node knows. See `name_meant`."""
+
+    async def exists(name: object) -> bool:
+        local = node.whereis(name) if isinstance(name, str) else None
+        return any(one is not None for one in (local, registry.peek(name).value, singletons.status_of(name)))
+
+    return await name_meant(text, exists)
+
+
+def owner_of(node: ProcessNode, registry: Registry, singletons: Singletons, name: object) -> Pid | str | None:
     """Return the process with a name in the cluster, or the node of a singleton. The result may be out of date."""
     ref = registry.peek(name).value
     if ref is not None:

@@ -7,6 +7,9 @@ from typing import Any
 
 from quorate.core import ProcessNode
 from quorate.registry import Jobs, JobStatus, SingletonError
+from quorate.registry.entities.literals import text_of_name
+
+from .typed_names import name_meant
 
 
 def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
@@ -23,7 +26,7 @@ def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
         actions = {"run": own.run_now, "pause": own.pause, "resume": own.resume, "reset": own.reset}
         if action not in actions:
             raise SingletonError(f"a job cannot {action!r:.100}; use {', '.join(actions)}")
-        return [plain_job(one) for one in await actions[action](singleton, job)]
+        return [plain_job(one) for one in await actions[action](await name_meant(singleton, own.has), job)]
 
     node.admin.add("jobs", page)
     node.admin.add("change_job", change)
@@ -34,4 +37,5 @@ def plain_job(status: JobStatus) -> dict[str, object]:
     values = {one.name: getattr(status, one.name) for one in fields(status)}
     name = status.singleton if isinstance(status.singleton, str) else repr(status.singleton)
     times = {key: value.isoformat() for key, value in values.items() if isinstance(value, datetime)}
-    return values | times | {"singleton": name, "failed": status.failed, "late": status.late}
+    names = {"singleton": name, "listed": text_of_name(status.singleton)}
+    return values | times | names | {"failed": status.failed, "late": status.late}

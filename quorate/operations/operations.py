@@ -8,14 +8,16 @@ from quorate.cluster_store import REPLICATED, replicas_of
 from quorate.consensus import NoQuorum, RaftStore
 from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.core import Clock, ConfigError, Links, NoProcess, Pid, ProcessNode, Timer
+from quorate.core import Clock, ConfigError, Links, Pid, ProcessNode, Timer
 from quorate.members import Member
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where, names_page
+from quorate.registry.records.keys import WANTS, encode_name
 
 from . import inspection
 from .entities import EntityOperations
 from .reports import Reporting, Reports
+from .typed_names import name_meant
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 PART_BYTES = 1 << 20  # of a backup, in one message
@@ -153,7 +155,15 @@ class Operations:
         page, after = await names_page(self._parts.store, self._node.kernel.codec, str(prefix), after)
         return {"names": [inspection.listed(one) for one in page], "after": after}
 
-    async def _whereis(self, name: Any) -> object:
+    async def _is_singleton(self, name: object) -> bool:
+        """Asks the store, because this node's copy may lack the name that would make a command ambiguous."""
+        return await self._parts.store.get(WANTS + encode_name(name)) is not None
+
+    async def _is_name(self, name: object) -> bool:
+        return await self._parts.registry.lookup(name) is not None or await self._is_singleton(name)
+
+    async def _whereis(self, typed: Any) -> object:
+        name = await name_meant(typed, self._is_name)
         entry = await self._parts.registry.lookup(name)
         if entry is not None:
             return inspection.registered(entry)
@@ -166,12 +176,14 @@ class Operations:
     async def _process(self, args: Any) -> object:
         """Describe a process of this node. For one of another node, return `{"elsewhere": node}`."""
         text, state = str(args[0]), bool(args[1])
-        try:
+        if self._reports is None:  # the node is starting, and knows no names of the cluster yet
             return inspection.one(self._node, text, state=state)
-        except NoProcess:
-            owner = inspection.owner_of(self._node, self._parts.registry, self._parts.singletons, text)
-            if owner is None:
-                raise
+        parts = self._node, self._parts.registry, self._parts.singletons
+        name = await inspection.name_of_process(*parts, text)
+        local = self._node.whereis(name) if isinstance(name, str) else None
+        owner = local or inspection.owner_of(*parts, name)
+        if owner is None:  # it may be a pid
+            return inspection.one(self._node, text, state=state)
         if isinstance(owner, Pid) and owner.node == self._node.name:
             return inspection.one(self._node, str(owner), state=state)
         return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}
@@ -184,15 +196,17 @@ class Operations:
     async def _ensure(self, args: Any) -> object:
         name, kind, roles, zones, tags, apart = args
         where, apart = Where(roles=roles, zones=zones, tags=tags), None if apart is None else str(apart)
-        return await self._parts.singletons.ensure_exported(str(name), str(kind), where, apart)
+        name = await name_meant(str(name), self._is_singleton)
+        return await self._parts.singletons.ensure_exported(name, str(kind), where, apart)
 
     async def _move(self, args: Any) -> object:
         name, node = args
-        await self._parts.singletons.move(name, node)
+        await self._parts.singletons.move(await name_meant(name, self._is_singleton), node)
         return None
 
     async def _change_singleton(self, args: Any) -> object:
-        await self._parts.singletons.change(*args)
+        action, name = args
+        await self._parts.singletons.change(action, await name_meant(name, self._is_singleton))
         return None
 
     async def _accept_states(self, _: Any) -> object:
