@@ -292,13 +292,18 @@ def test_a_command_line_client_is_told_where_a_name_is(tmp_path: Path) -> None:
                 found = await client.request("whereis", "jobs/daily")
                 metadata = {"zone": ["eu", 1], "of": repr(ref.pid)}
                 where = {"pid": str(ref.pid), "node": a, "fence": claim.fence, "metadata": metadata}
-                assert found == {"name": "jobs/daily", **where}
+                assert found == {"name": "jobs/daily", "listed": "jobs/daily", **where}
                 listed: Any = await client.request("names", ["", b""])
                 assert [(entry["name"], entry["kind"]) for entry in listed["names"]] == [
                     ("counter", one.exports.name_of(Counter)),
                     ("jobs/daily", None),
                 ]
-                assert listed["names"][1] == {"name": "jobs/daily", "kind": None, **where}
+                assert listed["names"][1] == {
+                    "name": "jobs/daily",
+                    "listed": "jobs/daily",
+                    "kind": None,
+                    **where,
+                }
                 singleton: Any = await client.request("whereis", "counter")
                 assert (singleton["owner"], singleton["phase"]) == (a, "running")
                 assert await client.request("whereis", "nobody") is None
