@@ -45,6 +45,7 @@ from quorate.core import (
     ProcessNode,
     Runtime,
 )
+from quorate.core.values.address import without_needless_brackets
 from quorate.core.values.passwords import without_password
 from quorate.registry.states.voters import Replicas
 
@@ -242,7 +243,7 @@ def listed_nodes(what: str, nodes: Sequence[str]) -> tuple[str, ...]:
     if isinstance(nodes, str):
         names = [name.strip() for name in nodes.split(",") if name.strip()]
         raise ConfigError(f"{what} must be a list of node names, not one string: use {what}={names}")
-    return tuple(nodes)
+    return tuple(map(without_needless_brackets, nodes))
 
 
 def _names_and_addresses(own: str, nodes: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:

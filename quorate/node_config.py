@@ -12,6 +12,7 @@ from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, CookieError, Discovery, LinkConfig, RealEntropy, Runtime
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, keys_of, resolve_cookie
 from quorate.core.authentication.tls import TLS, TLSArgument, checked_tls
+from quorate.core.values.address import without_needless_brackets
 from quorate.core.values.saved_text import setting
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import Labels, StateStore
@@ -96,7 +97,7 @@ class NodeConfig:
             raise ConfigError(
                 "a node with voters, cluster or data_dir needs a name, such as app@10.0.0.1:9101"
             )
-        named, name = name is not None, UNNAMED if name is None else name
+        named, name = name is not None, UNNAMED if name is None else without_needless_brackets(name)
         _require_valid(data_dir, exports, weight, snapshot_after_bytes)
         has_directory = data_dir is not None or (named and runtime is not None and runtime.disk is not None)
         setup = store_setup(

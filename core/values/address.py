@@ -15,6 +15,7 @@ from .passwords import without_password
 NAME_LIMIT = 255  # characters of a whole node name
 _APP = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,63}")
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.\-]*[A-Za-z0-9_.])?")
+_IPV4 = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}")
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.\-]+)?")
 
 
@@ -105,7 +106,8 @@ def _host_and_port(where: str, whole: str, lowest: int = 1) -> tuple[str, int]:
         raise ConfigError(f"{whole!r} has no port; write it as host:port, as in 10.0.0.1:9101")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
-        if not _IPV6.fullmatch(host):
+        # A template such as `[$(POD_IP)]:9101` has to suit both families.
+        if not (_IPV6.fullmatch(host) or _IPV4.fullmatch(host)):
             raise ConfigError(f"{whole!r}: {host!r} in brackets is not a valid IPv6 address")
     elif ":" in host:
         raise ConfigError(f"{whole!r}: write an IPv6 address in brackets, as in [::1]:9101")
@@ -117,6 +119,11 @@ def _host_and_port(where: str, whole: str, lowest: int = 1) -> tuple[str, int]:
     if not lowest <= port <= 65535:
         raise ConfigError(f"{whole!r}: the port must be from 1 to 65535; it is {port}")
     return host, port
+
+
+def without_needless_brackets(node: str) -> str:
+    """`app@[10.0.0.1]:9101` as `app@10.0.0.1:9101`, the form in which names are compared."""
+    return re.sub(rf"\[({_IPV4.pattern})\]", r"\1", node)
 
 
 def has_no_port(node: str) -> bool:

@@ -8,6 +8,10 @@ from quorate.core import ConfigError
 from quorate.core.values.address import Address, NodeName, parse_seed
 
 
+def test_an_ipv4_address_may_be_in_brackets_and_is_written_without_them() -> None:
+    assert str(NodeName.parse("a@[10.0.0.1]:9101")) == "a@10.0.0.1:9101"
+
+
 @pytest.mark.parametrize(
     ("text", "app", "host", "port"),
     [
