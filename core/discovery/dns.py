@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from dns.asyncresolver import Resolver
     from dns.resolver import Answer
 
+OTHER_FAMILY_S = 1.0  # how long the addresses of one family wait for those of the other
+
 
 class _Records(Discovery):
     """Queries the records of `name`. `resolver` is one of dnspython, for other settings than those of the system."""
@@ -40,15 +42,33 @@ class _Records(Discovery):
 
 
 class Dns(_Records):
-    """All addresses of a host name (A and AAAA records), each with the same port."""
+    """All addresses of a host name (A and AAAA records), each with the same port.
+
+    Some servers fail or ignore the queries of one type. That is an error only if the other type has no records.
+    """
 
     def __init__(self, name: str, port: int, *, resolver: "Resolver | None" = None) -> None:
         super().__init__(name, resolver)
         self._port = port
 
     async def peers(self) -> set[str]:
-        answers = await asyncio.gather(self._resolve("A"), self._resolve("AAAA"))
-        return {str(Address(record.address, self._port)) for records in answers for record in records}
+        queries = [asyncio.create_task(self._addresses(kind)) for kind in ("A", "AAAA")]
+        try:
+            await asyncio.wait(queries, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(queries, timeout=OTHER_FAMILY_S if _found(queries) else None)
+            return _found(queries) or {peer for query in queries for peer in query.result()}
+        finally:
+            for query in queries:
+                query.cancel()
+            await asyncio.gather(*queries, return_exceptions=True)
+
+    async def _addresses(self, kind: str) -> set[str]:
+        return {str(Address(record.address, self._port)) for record in await self._resolve(kind)}
+
+
+def _found(queries: list[asyncio.Task[set[str]]]) -> set[str]:
+    """The peers from the queries that have succeeded so far."""
+    return {peer for query in queries if query.done() and not query.exception() for peer in query.result()}
 
 
 class DnsService(_Records):

@@ -2,10 +2,13 @@
 
 import asyncio
 import json
+import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, cast
 
@@ -14,6 +17,9 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 from dns.asyncresolver import Resolver
 
 from quorate.core import ConfigError
@@ -81,6 +87,7 @@ class DnsServer(asyncio.DatagramProtocol):
     def __init__(self) -> None:
         self.records: dict[tuple[str, str], list[str]] = {}
         self.silent = False
+        self.faults: dict[str, str] = {}  # by type: "fails" or "ignores"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.DatagramTransport, transport)
@@ -90,11 +97,13 @@ class DnsServer(asyncio.DatagramProtocol):
         question = query.question[0]
         name, kind = question.name.to_text(), dns.rdatatype.to_text(question.rdtype)
         answer = dns.message.make_response(query)
-        if values := self.records.get((name, kind)):
+        if self.faults.get(kind) == "fails":
+            answer.set_rcode(dns.rcode.SERVFAIL)
+        elif values := self.records.get((name, kind)):
             answer.answer.append(dns.rrset.from_text(name, 5, "IN", kind, *values))
         elif not any(known == name for known, _ in self.records):
             answer.set_rcode(dns.rcode.NXDOMAIN)
-        if not self.silent:
+        if not self.silent and self.faults.get(kind) != "ignores":
             self.transport.sendto(answer.to_wire(), addr)
 
 
@@ -122,6 +131,28 @@ def test_the_addresses_of_a_host_name() -> None:
             server.records["nodes.example.", "AAAA"] = ["fd00::3"]
             server.records["nodes.example.", "A"] = ["10.0.0.4"]
             assert await found.peers() == {"10.0.0.4:9101", "[fd00::3]:9101"}
+
+    run(main())
+
+
+@pytest.mark.parametrize("fault", ["fails", "ignores"])
+@pytest.mark.parametrize(("kind", "peer"), [("AAAA", "10.0.0.1:9101"), ("A", "[fd00::1]:9101")])
+def test_a_query_that_fails_keeps_the_addresses_of_the_other_family(kind: str, peer: str, fault: str) -> None:
+    async def main() -> None:
+        async with dns_server() as (server, resolver):
+            server.records = {("nodes.example.", "A"): ["10.0.0.1"], ("nodes.example.", "AAAA"): ["fd00::1"]}
+            server.faults[kind] = fault
+            assert await Dns("nodes.example.", 9101, resolver=resolver).peers() == {peer}
+
+    run(main())
+
+
+def test_a_query_that_fails_is_an_error_if_the_other_family_has_no_addresses() -> None:
+    async def main() -> None:
+        async with dns_server() as (server, resolver):
+            server.faults["A"] = "fails"
+            with pytest.raises(OSError, match="SERVFAIL"):
+                await Dns("nodes.example.", 9101, resolver=resolver).peers()
 
     run(main())
 
@@ -177,13 +208,15 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def kubernetes(folder: Path) -> Iterator[tuple[Api, Kubernetes]]:
+def kubernetes(folder: Path, tls: ssl.SSLContext | None = None) -> Iterator[tuple[Api, Kubernetes]]:
     """An API server, and the discovery of a pod that knows it."""
     (folder / "token").write_text("first\n")
     (folder / "namespace").write_text("billing")
     with Api() as api:
-        threading.Thread(target=api.serve_forever, daemon=True).start()
-        address = f"http://127.0.0.1:{api.server_address[1]}"
+        if tls is not None:
+            api.socket = tls.wrap_socket(api.socket, server_side=True)
+        threading.Thread(target=api.serve_forever, args=[0.01], daemon=True).start()
+        address = f"{'https' if tls else 'http'}://127.0.0.1:{api.server_address[1]}"
         try:
             yield api, Kubernetes("app=ledger,tier=db", 9101, api=address, account=folder)
         finally:
@@ -221,6 +254,76 @@ def test_an_api_that_refuses_or_answers_something_else_is_an_error(tmp_path: Pat
         api.status = 403
         with pytest.raises(OSError, match="403"):
             peers_of(found)
+
+
+@pytest.mark.parametrize(
+    ("status", "advice"), [(401, "token"), (403, "needs a role"), (429, "rate"), (503, "Unavailable")]
+)
+def test_only_a_forbidden_request_is_blamed_on_a_role(status: int, advice: str, tmp_path: Path) -> None:
+    with kubernetes(tmp_path) as (api, found):
+        api.status = status
+        with pytest.raises(OSError, match=f"{status}.*{advice}") as refused:
+            peers_of(found)
+        assert ("a role" in str(refused.value)) == (status == 403)
+
+
+def old_authority(folder: Path) -> ssl.SSLContext:
+    """Write a `ca.crt` without key identifiers, as older clusters have. Returns the context of their API."""
+    keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("ca", "api")}
+    extensions: dict[str, x509.ExtensionType] = {
+        "ca": x509.BasicConstraints(ca=True, path_length=None),
+        "api": x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]),
+    }
+    pem = serialization.Encoding.PEM
+    for name, key in keys.items():
+        builder = x509.CertificateBuilder(
+            x509.Name.from_rfc4514_string("CN=ca"),
+            x509.Name.from_rfc4514_string(f"CN={name}"),
+            key.public_key(),
+            x509.random_serial_number(),
+            datetime(2020, 1, 1, tzinfo=UTC),
+            datetime(2120, 1, 1, tzinfo=UTC),
+        ).add_extension(extensions[name], critical=name == "ca")
+        (folder / f"{name}.crt").write_bytes(builder.sign(keys["ca"], hashes.SHA256()).public_bytes(pem))
+    (folder / "api.key").write_bytes(
+        keys["api"].private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(folder / "api.crt", folder / "api.key")
+    return context
+
+
+def test_an_old_authority_is_accepted_where_python_is_strict_but_no_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create = ssl.create_default_context
+
+    def as_in_python_3_13(cafile: Path) -> ssl.SSLContext:
+        context = create(cafile=cafile)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
+    with kubernetes(tmp_path, old_authority(tmp_path)) as (api, found):
+        api.answer = {"items": [pod("10.1.0.1")]}
+        assert peers_of(found) == {"10.1.0.1:9101"}
+        old_authority(tmp_path)
+        with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
+            peers_of(found)
+
+
+def test_the_api_of_the_pod_is_asked_without_a_proxy_and_another_through_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with kubernetes(tmp_path, old_authority(tmp_path)) as (api, given), kubernetes(tmp_path) as (proxy, _):
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.server_address[1]}")
+        monkeypatch.setenv("no_proxy", "127.0.0.0/8")
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(api.server_address[1]))
+        api.answer = {"items": [pod("10.1.0.1")]}
+        assert peers_of(Kubernetes("app=ledger", 9101, account=tmp_path)) == {"10.1.0.1:9101"}
+        with pytest.raises(OSError, match="Tunnel connection failed"):
+            peers_of(given)
 
 
 def test_an_api_that_does_not_answer_is_an_error_and_does_not_hold_up_the_loop(
