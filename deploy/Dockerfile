@@ -1,10 +1,12 @@
-# A node of Quorate. Build it from the root of the repository: docker build -f deploy/Dockerfile -t quorate .
+# A node of Quorate. Build it from the root of the repository: docker build -f deploy/Dockerfile -t quorate:0.1.0 .
 # For your own program, begin with this image, copy your modules to /app, and pass --export or --application.
 FROM python:3.12-slim
 
 WORKDIR /source
 COPY . .
-RUN pip install --no-cache-dir . \
+# The package is the local folder, so there is no version to pin.
+# hadolint ignore=DL3013
+RUN pip install --no-cache-dir '.[dns,metrics,postgres]' \
     && useradd --create-home --uid 1000 quorate \
     && mkdir --parents /app /data \
     && chown quorate /data
@@ -12,7 +14,8 @@ RUN pip install --no-cache-dir . \
 WORKDIR /app
 USER 1000
 VOLUME /data
-EXPOSE 9101
+# The port of the node, and that of --metrics.
+EXPOSE 9101 9102
 # The node handles SIGTERM: it hands its singletons over before it exits.
 ENTRYPOINT ["quorate"]
 CMD ["node", "--name", "node@127.0.0.1:9101", "--data-dir", "/data"]

@@ -14,20 +14,23 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: web
-          image: quorate
+          image: quorate:0.1.0
+          # The brackets suit both IPv4 and IPv6.
           args:
             - node
-            - --name=web@$(IP):9101
+            - --name=web@[$(IP)]:9101
             - --cluster=app@quorate-0.quorate:9101,app@quorate-1.quorate:9101,app@quorate-2.quorate:9101
+            - --metrics=[$(IP)]:9102
           env:
             - name: IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: QUORATE_COOKIE
               valueFrom: {secretKeyRef: {name: quorate, key: cookie}}
             - name: QUORATE_NODE
-              value: $(IP):9101
+              value: "[$(IP)]:9101"
           ports:
             - {name: quorate, containerPort: 9101}
+            - {name: metrics, containerPort: 9102}
           livenessProbe:
             exec: {command: [quorate, health, --live]}
             initialDelaySeconds: 30

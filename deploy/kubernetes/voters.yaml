@@ -41,25 +41,37 @@ spec:
     spec:
       terminationGracePeriodSeconds: 60
       securityContext: {runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000}
+      # One voter per machine, so that the loss of a machine leaves a majority. To try this on a single machine, remove it.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: quorate}
       containers:
         - name: quorate
-          image: quorate
+          image: quorate:0.1.0
+          # The brackets suit both IPv4 and IPv6.
           args:
             - node
             - --name=app@$(POD).quorate:9101
-            - --listen-host=0.0.0.0
+            - --listen-host=$(IP)
             - --voters=app@quorate-0.quorate:9101,app@quorate-1.quorate:9101,app@quorate-2.quorate:9101
             - --data-dir=/data
+            - --metrics=[$(IP)]:9102
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: QUORATE_COOKIE
               valueFrom: {secretKeyRef: {name: quorate, key: cookie}}
             - name: QUORATE_JOIN_ONLY
               valueFrom: {configMapKeyRef: {name: quorate, key: join-only, optional: true}}
-            - {name: QUORATE_NODE, value: "127.0.0.1:9101"}
+            - {name: QUORATE_NODE, value: "[$(IP)]:9101"}
           ports:
             - {name: quorate, containerPort: 9101}
+            - {name: metrics, containerPort: 9102}
           volumeMounts:
             - {name: data, mountPath: /data}
           # Restart a pod only if its node cannot recover. A ready node is up to date and not draining; it need not lead.

@@ -1,57 +1,185 @@
 """The commands in `deploy/` are valid. `make lint` checks the files themselves against their schemas."""
 
+import asyncio
+import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
+import httpx
 import pytest
+import yaml
 
+from quorate import Node
 from quorate.cli import main, node_command
 from quorate.cli.failures import DONE
+from quorate.cli.node_options import NodeOptions
+from quorate.core import Address, NodeName, RealEntropy, RealNetwork
+from tests.ports import free_ports
+from tests.support import run
 
 from .node_in_thread import COOKIE
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
+MANIFESTS = sorted(file.name for file in (DEPLOY / "kubernetes").glob("*.yaml"))
 VOTERS = "app@a:9101,app@b:9101,app@c:9101"
 
 
 def commands() -> list[list[str]]:
-    """All commands that start a node, with sample values in place of variables."""
+    """The commands of Compose and systemd, with sample values in place of variables."""
     found = []
     compose = (DEPLOY / "compose.yaml").read_text().replace("*voters", VOTERS)
     found += [re.split(r",\s+", text.replace('"', "")) for text in re.findall(r"command: \[(.*)\]", compose)]
     unit = (DEPLOY / "quorate.service").read_text()
     found += [shlex.split(text) for text in re.findall(r"^ExecStart=\S+ (.*)$", unit, re.MULTILINE)]
-    for file in sorted((DEPLOY / "kubernetes").glob("*.yaml")):
-        found += [["node", *re.findall(r"^ +- (--\S+)$", file.read_text(), re.MULTILINE)]]
-    values = {"$(POD)": "quorate-1", "$(IP)": "10.0.0.1", "${NAME}": "app@a:9101", "${VOTERS}": VOTERS}
-    for variable, value in values.items():
-        found = [[part.replace(variable, value) for part in command] for command in found]
-    return found
+    return [
+        [part.replace("${NAME}", "app@a:9101").replace("${VOTERS}", VOTERS) for part in one] for one in found
+    ]
 
 
-@pytest.mark.parametrize("command", commands(), ids=lambda command: command[1].removeprefix("--name="))
-def test_the_options_of_a_deployed_node_are_valid(
-    command: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    started: list[Any] = []
+def pod_of(manifest: str) -> Any:
+    *_, workload = yaml.safe_load_all((DEPLOY / "kubernetes" / manifest).read_text())
+    return workload["spec"]["template"]
+
+
+def in_pod(manifest: str, ip: str, store: str) -> tuple[list[str], dict[str, str]]:
+    """The arguments and the environment of the container, as Kubernetes expands them."""
+    (container,) = pod_of(manifest)["spec"]["containers"]
+    sources = {
+        "status.podIP": ip,
+        "metadata.name": "quorate-1",
+        "cookie": COOKIE,
+        "store": store,
+        "join-only": "false",
+    }
+    environ: dict[str, str] = {}
+
+    def expand(text: str) -> str:
+        return re.sub(r"\$\((\w+)\)", lambda found: environ[found[1]], text)
+
+    for variable in container["env"]:  # each may use only earlier ones
+        if "value" in variable:
+            environ[variable["name"]] = expand(variable["value"])
+        else:
+            (source,) = variable["valueFrom"].values()
+            environ[variable["name"]] = sources[source.get("fieldPath") or source["key"]]
+    return [expand(argument) for argument in container["args"]], environ
+
+
+def parsed(command: list[str], monkeypatch: pytest.MonkeyPatch) -> tuple[Node, NodeOptions, Address | None]:
+    """Run the command without opening a port. Returns its node, its options, and the address of its metrics."""
+    started: list[tuple[Node, NodeOptions]] = []
+    metrics: list[Address] = []
 
     class NotServed:
-        def __init__(self, node: Any, options: Any, orders: Any) -> None:
-            started.append(node)
+        def __init__(self, node: Node, options: NodeOptions, orders: Any) -> None:
+            started.append((node, options))
 
         async def run(self) -> int:
             return DONE
 
-    monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
+    def not_listening(port: int, host: str) -> tuple[Mock, None]:
+        metrics.append(Address(host, port))
+        return Mock(), None
+
     monkeypatch.setattr(node_command, "_Serving", NotServed)
+    monkeypatch.setattr("prometheus_client.start_http_server", not_listening)
     assert len(command) > 2
     assert main(command) == DONE
-    assert len(started) == 1
+    ((node, options),) = started
+    return node, options, next(iter(metrics), None)
+
+
+@pytest.mark.parametrize("command", commands(), ids=lambda command: command[2])
+def test_the_options_of_a_deployed_node_are_valid(
+    command: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
+    assert parsed(command, monkeypatch)[0].name == command[2]
+
+
+@pytest.mark.parametrize("ip", ["10.1.0.7", "fd00:10:244::7"])
+@pytest.mark.parametrize("manifest", MANIFESTS)
+def test_a_pod_listens_where_its_probes_and_its_scrapes_arrive(
+    manifest: str, ip: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command, environ = in_pod(manifest, ip, "postgresql://app@127.0.0.1/app")
+    for variable, value in environ.items():
+        monkeypatch.setenv(variable, value)
+    node, options, metrics = parsed(command, monkeypatch)
+    name = NodeName.parse(node.name)
+    ports = {
+        port["name"]: port["containerPort"] for port in pod_of(manifest)["spec"]["containers"][0]["ports"]
+    }
+    listens = Address(options.listen_host or name.host, name.port)
+    assert listens == Address.parse(environ["QUORATE_NODE"]) == Address(ip, ports["quorate"])
+    assert metrics == Address(ip, ports["metrics"])
+
+
+@pytest.mark.parametrize("manifest", MANIFESTS)
+def test_a_pod_runs_the_image_that_the_dockerfile_builds(manifest: str) -> None:
+    project = tomllib.loads((DEPLOY.parent / "pyproject.toml").read_text())["project"]
+    dockerfile = (DEPLOY / "Dockerfile").read_text()
+    image = pod_of(manifest)["spec"]["containers"][0]["image"]
+    assert image == f"quorate:{project['version']}"  # without a tag, Kubernetes would always pull it
+    assert f"-t {image} " in dockerfile
+    (extras,) = re.findall(r"'\.\[(.*)\]'", dockerfile)
+    assert {"metrics", "postgres"} <= {*extras.split(",")} <= {*project["optional-dependencies"]}
+
+
+def test_voters_whose_ipv4_addresses_are_in_brackets_found_their_cluster(tmp_path: Path) -> None:
+    async def found() -> None:
+        (port,) = await free_ports(RealNetwork(), RealEntropy(), 1)
+        name = f"a@[127.0.0.1]:{port}"
+        async with Node(name, voters=[name], data_dir=tmp_path, cookie=COOKIE, preset="local") as node:
+            await node.ready()
+            assert [*node.store.status().voters] == [node.name] == [f"a@127.0.0.1:{port}"]
+
+    run(found())
+
+
+def test_no_two_voters_share_a_machine() -> None:
+    pod = pod_of("voters.yaml")
+    assert pod["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] == [
+        {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": pod["metadata"]["labels"]}}
+    ]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ip", ["127.0.0.1", "::1"])
+def test_a_pod_with_a_database_passes_its_probes_and_serves_metrics(ip: str, tmp_path: Path) -> None:
+    try:
+        socket.create_server((ip, 0), family=socket.AF_INET6 if ":" in ip else socket.AF_INET).close()
+    except OSError:
+        pytest.skip(f"this machine has no address {ip}")
+    ports = dict(zip(("9101", "9102"), asyncio.run(free_ports(RealNetwork(), RealEntropy(), 2)), strict=True))
+
+    def moved(text: str) -> str:
+        return re.sub(r"(?<=\]:)910[12]", lambda old: str(ports[old[0]]), text)
+
+    command, environ = in_pod("postgres.yaml", ip, f"sqlite://{tmp_path}/quorate.db")
+    environ = os.environ | {variable: moved(value) for variable, value in environ.items()}
+    (container,) = pod_of("postgres.yaml")["spec"]["containers"]
+    program = [sys.executable, "-m", "quorate", *map(moved, command)]
+    with subprocess.Popen(program, env=environ, stdout=subprocess.PIPE, text=True) as node:
+        try:
+            assert node.stdout is not None
+            assert any("is open" in line for line in node.stdout)
+            for probe in ("livenessProbe", "readinessProbe"):
+                subprocess.run(
+                    [sys.executable, "-m", *container[probe]["exec"]["command"]], env=environ, check=True
+                )
+            scrape = httpx.get(f"http://{Address(ip, ports['9102'])}/metrics", trust_env=False, timeout=30)
+            assert f'quorate_ready{{node="app@{Address(ip, ports["9101"])}"}} 1.0' in scrape.text
+        finally:
+            node.kill()
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")

@@ -24,9 +24,13 @@ needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed: it comes with Prometheus"
 )
 
+OTHER_UP = 'up{job="quorate", instance="b:9102"}'  # of a second node
+OTHER_CLUSTER_UP = 'up{job="quorate-other", instance="c:9102"}'
+VANISHES = "1x30 stale"
 # The values of a node in each minute of an hour, in promtool's notation: "1x60" is constant, "0+1x60" rises.
 HEALTHY = {
     "up": "1x60",
+    OTHER_UP: "1x60",
     "quorate_responsive": "1x60",
     "quorate_live": "1x60",
     "quorate_ready": "1x60",
@@ -73,6 +77,10 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_live": "0x60"}, ["NodeFailed"]),
     ({"quorate_responsive": "0x60"}, ["LoopBlocked"]),
     ({"up": "0x60"}, ["NodeDown"]),
+    ({"up": "0x60", OTHER_UP: "0x60", OTHER_CLUSTER_UP: "1x60"}, ["AllNodesDown", "NodeDown", "NodeDown"]),
+    ({"up": VANISHES}, []),
+    ({"up": VANISHES, OTHER_UP: VANISHES, OTHER_CLUSTER_UP: "1x60"}, ["AllNodesDown"]),
+    ({"up": "_x60", OTHER_UP: "_x60"}, ["AllNodesDown"]),
     ({"quorate_replica_running": "0x60"}, ["ReplicaDown"]),
     ({"quorate_ownership_changes_total": "0+1x60"}, ["SingletonsKeepMoving"]),
     ({"quorate_session_losses_total": "0x57 1 2 3"}, ["SessionsLost"]),
@@ -103,7 +111,7 @@ def test_each_rule_fires_for_its_symptom_alone_and_none_for_a_failover(tmp_path:
             "name": str(changes),
             "interval": "1m",
             "input_series": [
-                {"series": metric + labels, "values": values.strip()}
+                {"series": metric if "{" in metric else metric + labels, "values": values.strip()}
                 for metric, values in (HEALTHY | changes).items()
             ],
             "promql_expr_test": [
@@ -111,7 +119,8 @@ def test_each_rule_fires_for_its_symptom_alone_and_none_for_a_failover(tmp_path:
                     "expr": 'count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))',
                     "eval_time": "60m",
                     "exp_samples": [
-                        {"labels": f'{{alertname="Quorate{one}"}}', "value": 1} for one in alerts
+                        {"labels": f'{{alertname="Quorate{one}"}}', "value": alerts.count(one)}
+                        for one in set(alerts)
                     ],
                 }
             ],
@@ -130,6 +139,10 @@ def test_the_rules_and_the_queries_of_the_board_parse(tmp_path: Path) -> None:
         for number, query in enumerate(queries)
     ]
     promtool("check", {"groups": [{"name": "all", "rules": [*RULES.values(), *board]}]}, tmp_path)
+
+
+def test_the_death_of_all_nodes_is_critical() -> None:
+    assert RULES["QuorateAllNodesDown"]["labels"] == {"severity": "critical"}
 
 
 def test_the_rules_and_the_board_use_only_metrics_that_exist() -> None:
