@@ -6,20 +6,24 @@
     async def balance(request: Request) -> int:
         return await (await request.state.node.singleton(LEDGER)).call(Ledger.balance)
 
-`lifespan` is for Starlette, FastAPI, Litestar and others with the same interface. `WithNode` wraps any ASGI application,
-for example Django's, which has no lifespan. `WithHealth` adds `/livez` and `/readyz` to any of them.
+`lifespan` is for Starlette, FastAPI and Litestar; in Litestar, the node is `request.app.state.node`. `WithNode` wraps any
+ASGI application, for example Django's, which has no lifespan. `WithHealth` adds `/livez` and `/readyz` to any of them.
+The server must send lifespan events, as uvicorn, Hypercorn and Granian do. Under Daphne, use `quorate.start`.
 """
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, MutableMapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, MutableMapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from .core import ConfigError
 from .node import Node
 from .node_options import NodeOptions, checked_options, warn_if_alone
+
+if TYPE_CHECKING:
+    from .shared_metrics import SharedMetrics
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -41,6 +45,7 @@ def lifespan(
     *,
     ready_s: float = 60.0,
     drain_s: float = 10.0,
+    metrics: "SharedMetrics | None" = None,
     **options: Unpack[NodeOptions],
 ) -> Callable[[Any], AbstractAsyncContextManager[State]]:
     """Return a lifespan that opens a node, and closes it when the application ends.
@@ -51,7 +56,10 @@ def lifespan(
     The application accepts requests as soon as names and singletons are available. If that takes more than `ready_s`
     seconds, its start fails. With `ready_s=0`, it does not wait: it serves while the store is away, and the node joins later.
     At its end, the node first hands its singletons over, for at most `drain_s` seconds.
+    With `metrics`, a `quorate.shared_metrics.SharedMetrics`, the node's metrics are served with those of the other workers.
     """
+    if metrics is not None and not hasattr(metrics, "publishing"):
+        raise ConfigError(f"metrics must be a quorate.shared_metrics.SharedMetrics, not {metrics!r}")
     if create is None:
         create = partial(Node, **checked_options(options))
     elif not callable(create):
@@ -63,14 +71,32 @@ def lifespan(
 
     @asynccontextmanager
     async def run(app: Any) -> AsyncIterator[State]:
-        async with create() as node:
+        async with create() as node, nullcontext() if metrics is None else metrics.publishing(node):
             warn_if_alone(node)
             if ready_s != 0:
                 await node.ready(timeout_s=ready_s)
-            yield State(node=node)
+            with _in_state_of(app, node):
+                yield State(node=node)
             await node.drain(drain_s)
 
     return run
+
+
+@contextmanager
+def _in_state_of(app: Any, node: Node) -> Iterator[None]:
+    """Set `app.state.node`, unless the application uses that name. Litestar discards what a lifespan yields."""
+    state: Any = getattr(app, "state", None)
+    try:
+        free = not hasattr(state, "node")
+        if free:
+            state.node = node
+    except AttributeError:  # it has no such state
+        free = False
+    try:
+        yield
+    finally:
+        if free:
+            del state.node
 
 
 class WithNode:
@@ -86,17 +112,21 @@ class WithNode:
         *,
         ready_s: float = 60.0,
         drain_s: float = 10.0,
+        metrics: "SharedMetrics | None" = None,
         **options: Unpack[NodeOptions],
     ) -> None:
         self._app = app
-        self._lifespan = lifespan(create, ready_s=ready_s, drain_s=drain_s, **options)
+        self._lifespan = lifespan(create, ready_s=ready_s, drain_s=drain_s, metrics=metrics, **options)
         self._state: dict[str, Any] = {}
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
             await self._live(scope, receive, send)
         elif not self._state:
-            raise RuntimeError("the node is not open: run this application on a server with lifespan events")
+            raise RuntimeError(
+                "the node is not open: run this application on a server with lifespan events, such as uvicorn, Hypercorn "
+                "or Granian. Daphne sends none: there, call quorate.start(...) instead of WithNode"
+            )
         else:
             await self._app({**scope, "state": {**scope.get("state", {}), **self._state}}, receive, send)
 
@@ -141,7 +171,8 @@ class WithHealth:
         node = self._node or scope.get("state", {}).get("node")
         if node is None:
             raise RuntimeError(
-                "WithHealth finds no node: use it with `lifespan`, inside `WithNode`, or pass `node`"
+                "WithHealth finds no node: use it with `lifespan`, inside `WithNode`, or pass `node`. "
+                "With Litestar, use WithNode(WithHealth(app), ...)"
             )
         health = node.health()
         good, word = (health.live, "live") if path == "/livez" else (health.ready, "ready")

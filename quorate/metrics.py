@@ -6,6 +6,7 @@
             ...
 
 The values are read when they are scraped, so they cost nothing in between. Each has the node's name in the label `node`.
+For a web server with several workers, and for prometheus_client's multiprocess mode, see `quorate.shared_metrics`.
 The work of a scrape on the event loop grows with the number of links, but not with that of names or singletons.
 """
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -148,3 +149,29 @@ def test_fastapi_accepts_requests_only_when_the_first_start_of_the_cluster_is_co
                 await living
 
     run(main())
+
+
+def test_a_framework_that_discards_the_state_of_a_lifespan_finds_the_node_in_that_of_its_application() -> (
+    None
+):
+    async def main() -> None:
+        litestar, taken = SimpleNamespace(state=SimpleNamespace()), FastAPI()
+        taken.state.node = "its own"
+        for _ in range(2):  # as tests start an application again
+            async with lifespan(alone)(litestar) as state, lifespan(alone)(taken):
+                assert litestar.state.node is state["node"]
+                assert taken.state.node == "its own"
+            assert (vars(litestar.state), taken.state.node) == ({}, "its own")
+
+    run(main())
+
+
+def test_a_server_without_lifespan_events_is_told_what_to_use() -> None:
+    with pytest.raises(RuntimeError, match=r"uvicorn.*Daphne.*quorate\.start"):
+        run(Server(WithNode(WithDatabase(), alone)).request())
+
+
+def test_an_address_in_place_of_shared_metrics_is_a_mistake() -> None:
+    address: Any = "127.0.0.1:9102"
+    with pytest.raises(quorate.ConfigError, match="SharedMetrics"):
+        lifespan(alone, metrics=address)
