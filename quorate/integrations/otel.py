@@ -28,6 +28,7 @@ from quorate.core import ProcessNode, Subject, exception_parts
 
 STATE_LIMIT = 512  # characters of a `tracestate`; the standard allows to drop a longer one
 
+_OTHER = "_OTHER"  # by the semantic conventions, the `rpc.method` whose qualified name is not known
 _TRACE = re.compile(r"(call|cast) 00-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2}) (.*)", re.DOTALL)
 _KEY = r"[a-z][a-z0-9_*/-]{0,255}|[a-z0-9][a-z0-9_*/-]{0,240}@[a-z][a-z0-9_*/-]{0,13}"
 _MEMBER = re.compile(rf"({_KEY})=([\x20-\x2b\x2d-\x3c\x3e-\x7e]{{0,255}}[\x21-\x2b\x2d-\x3c\x3e-\x7e])")
@@ -56,7 +57,8 @@ class _Tracer:
     def call(self, method: str, target: object) -> Iterator[str]:
         attributes = {
             "rpc.system.name": "quorate",
-            "rpc.method": method,
+            "rpc.method": _OTHER,  # only the callee knows its class, and whether that has the method
+            "rpc.method_original": method,
             "quorate.node": self._node.name,
             "quorate.target": str(target),
         }
@@ -81,7 +83,8 @@ class _Tracer:
             parent = trace.set_span_in_context(NonRecordingSpan(sender), parent)
         elif sender is not None:
             links = [Link(sender)]
-        attributes = {"rpc.system.name": "quorate", "rpc.method": method}
+        qualified = f"{kind}/{method}" if method.isidentifier() else _OTHER
+        attributes = {"rpc.system.name": "quorate", "rpc.method": qualified}
         attributes |= {field.replace("_", "."): value for field, value in subject.fields().items()}
         span_kind = SpanKind.CONSUMER if how == "cast" else SpanKind.SERVER
         span = self._tracer.start_span(f"{kind}.{method}", parent, span_kind, attributes, links)

@@ -13,6 +13,7 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.id_generator import IdGenerator
+from opentelemetry.semconv.attributes.rpc_attributes import RPC_METHOD, RPC_METHOD_ORIGINAL
 from opentelemetry.trace import NonRecordingSpan, SpanContext, SpanKind, StatusCode, TraceFlags, TraceState
 
 import quorate
@@ -134,11 +135,14 @@ def assert_call(found: list[Any], method: str, seen: int) -> None:
     assert (client.name, client.kind) == (method, SpanKind.CLIENT)
     assert (server.parent.span_id, client.parent.span_id) == (client.context.span_id, request.context.span_id)
     assert (server.context.trace_id, server.context.span_id) == (request.context.trace_id, seen)
+    assert server.attributes[RPC_METHOD] == server.name.replace(".", "/")
+    assert (client.attributes[RPC_METHOD], client.attributes[RPC_METHOD_ORIGINAL]) == ("_OTHER", client.name)
 
 
 def assert_cast(found: list[Any]) -> None:
     request, consumer = sorted(found, key=lambda span: span.name != "request")
     assert (consumer.name, consumer.kind, consumer.parent) == ("Probe.plain", SpanKind.CONSUMER, None)
+    assert consumer.attributes[RPC_METHOD] == "Probe/plain"
     assert [link.context.span_id for link in consumer.links] == [request.context.span_id]
     assert consumer.context.trace_id != request.context.trace_id
 
