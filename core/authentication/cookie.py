@@ -274,8 +274,11 @@ def _wide_cookies_in(text: bytes, what: str) -> Sequence[_Line]:
     lines = _cookies_in(decoded.replace("\0", "").encode(), what)
     if not accepted:
         return lines
-    if len(written) > len(lines):
-        written = [line for line in written if not line.lstrip(b"\0\xfe\xff \t").startswith(b"#")]
+    if len(written) > len(lines):  # one is a comment, or another variable
+        cookies = {line.cookie for line in lines}
+        written = [
+            raw for raw in written if _unwrapped(raw.translate(None, b"\0\xfe\xff").strip()) in cookies
+        ]
     if len(written) != len(lines):
         return lines
     return [_Line(line.cookie, raw) for line, raw in zip(lines, written, strict=True)]

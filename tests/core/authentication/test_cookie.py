@@ -257,6 +257,7 @@ def test_a_file_in_utf_16_that_is_cut_off_is_named_as_such(tmp_path) -> None:
         f"QUORATE_COOKIE={OLD}\nQUORATE_SECOND_COOKIE=\n".encode(),
         f"{OLD}\xa0".encode(),
         OLD.encode("utf-16"),
+        f"QUORATE_NODE=127.0.0.1:9100\nQUORATE_COOKIE={OLD}".encode("utf-16"),
         f"# the cookie of production\n{OLD}\n".encode("utf-16-be"),
     ],
 )
