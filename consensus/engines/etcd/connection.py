@@ -49,6 +49,9 @@ _NOT_SENT = (
     "name resolution",
     "dns resolution",
 )
+# A member that is being added refuses all requests. The code is UNAVAILABLE up to etcd 3.5, and then FAILED_PRECONDITION.
+_LEARNER = ("not supported for learner",)
+_NO_LOGIN = ("authentication is not enabled",)
 _TOO_LARGE = ("request is too large", "message larger than max", "too many operations")
 _LOGIN_AGAIN = (
     "invalid auth token",
@@ -87,7 +90,7 @@ class Connection:
             for member in address.members
         ]
         self._current = first % len(self._channels)
-        self._token = ""
+        self._token: str | None = None  # None before a login; empty while etcd has authentication off
         self._logins = [asyncio.Lock() for _ in self._channels]  # by member, because one may be frozen
         self._origin: int | None = None
         self._cluster = 0  # the id of etcd's cluster
@@ -192,7 +195,7 @@ class Connection:
     async def stream(self, call: Callable[[Any], Any]) -> Any:
         """Open a stream to the present member. The caller reads it, and calls `leave` when it breaks."""
         self.check()
-        await self._log_in("", self._attempt_s)
+        await self._log_in(None, self._attempt_s)
         # In its first step, a stream starts a task that waits for its end. gRPC does not return that task.
         loop = asyncio.get_running_loop()
         others: set[asyncio.Task[Any]] = set()
@@ -249,10 +252,9 @@ class Connection:
 
     async def _send(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
         self.check()
-        await self._log_in("", timeout_s)
         if self._origin is None:
             key = self._address.prefix + ORIGIN
-            found = await self._sent(
+            found = await self._sent_as_user(
                 lambda channel: rpc.KVStub(channel).Range, rpc.RangeRequest(key=key), timeout_s
             )
             origin = self.read_origin(found.kvs[0].value) if found.kvs else 0
@@ -262,18 +264,22 @@ class Connection:
                     f"{self._address.removal()}, and repeat it"
                 )
             self._origin = origin
-        token = self._token
         known = self.revision  # at this moment, because replies may overtake each other
-        try:
-            reply = await self._sent(call, request, timeout_s)
-        except grpc.aio.AioRpcError as error:
-            if not self._address.user or not _means(error, _LOGIN_AGAIN):
-                raise
-            await self._log_in(token, timeout_s)  # the request was refused, so it may be repeated
-            reply = await self._sent(call, request, timeout_s)
+        reply = await self._sent_as_user(call, request, timeout_s)
         self._learn(reply.header, known)
         self.check()
         return reply
+
+    async def _sent_as_user(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
+        await self._log_in(None, timeout_s)
+        token = self._token
+        try:
+            return await self._sent(call, request, timeout_s)
+        except grpc.aio.AioRpcError as error:
+            if not self._address.user or not _means(error, _LOGIN_AGAIN):
+                raise
+        await self._log_in(token, timeout_s)  # the request was refused, so it may be repeated
+        return await self._sent(call, request, timeout_s)
 
     def read_origin(self, value: bytes) -> int:
         """Read the value of `ORIGIN`. Raises a `StoreError`."""
@@ -316,23 +322,34 @@ class Connection:
         has_leader = ("hasleader", "true")
         return (("token", self._token), has_leader) if self._token else (has_leader,)
 
-    async def _log_in(self, refused: str, timeout_s: float) -> None:
+    async def _log_in(self, refused: str | None, timeout_s: float) -> None:
         """Get a token, unless there is another one than `refused`. Requests share it, because etcd checks passwords slowly."""
-        if not self._address.user or self._token not in ("", refused):
+        if not self._address.user or self._token not in (None, refused):
             return
         async with timeout(self._clock, timeout_s), self._logins[self._current]:
-            if self._token in ("", refused):
-                self._token = ""
+            if self._token in (None, refused):
+                self._token = None
                 request = rpc.AuthenticateRequest(name=self._address.user, password=self._address.password)
-                reply = await self._sent(
-                    lambda channel: rpc.AuthStub(channel).Authenticate, request, timeout_s
-                )
-                self._token = reply.token
+                try:
+                    reply = await self._sent(
+                        lambda channel: rpc.AuthStub(channel).Authenticate, request, timeout_s
+                    )
+                except grpc.aio.AioRpcError as error:
+                    if not _means(error, _NO_LOGIN):
+                        raise
+                    log.warning(
+                        "etcd has authentication off, so the password is not used until it is turned on"
+                    )
+                    self._token = ""
+                else:
+                    self._token = reply.token
 
 
 def error_of(error: grpc.aio.AioRpcError) -> Exception | None:
     """The error that a refusal by etcd stands for; None if another member may do better."""
     code, text = error.code(), error.details() or ""
+    if _means(error, _LEARNER):
+        return None
     if "requested lease not found" in text:
         return SessionLost("the session has ended; nothing happened")
     if _means(error, _TOO_LARGE):
@@ -353,7 +370,7 @@ def error_of(error: grpc.aio.AioRpcError) -> Exception | None:
 
 
 def _was_not_sent(error: grpc.aio.AioRpcError) -> bool:
-    return error.code() is Code.UNAVAILABLE and _means(error, _NOT_SENT)
+    return _means(error, _LEARNER) or (error.code() is Code.UNAVAILABLE and _means(error, _NOT_SENT))
 
 
 def _means(error: grpc.aio.AioRpcError, texts: tuple[str, ...]) -> bool:

@@ -32,7 +32,14 @@ class Members:
         for number in list(self._processes):
             await self.kill(number)
 
-    async def start(self, number: int) -> None:
+    def reserve(self) -> str:
+        """Choose the ports of one more member, and return its URL for peers."""
+        client, peer = free_ports(2)
+        self.client_ports.append(client)
+        self._peer_ports.append(peer)
+        return f"http://127.0.0.1:{peer}"
+
+    async def start(self, number: int, *options: str) -> None:
         """Start a member, possibly again."""
         cluster = ",".join(f"m{i}=http://127.0.0.1:{port}" for i, port in enumerate(self._peer_ports))
         peer = f"http://127.0.0.1:{self._peer_ports[number]}"
@@ -41,7 +48,7 @@ class Members:
             "etcd", "--name", f"m{number}", "--data-dir", str(self._folder / f"m{number}"),
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--initial-cluster", cluster, "--log-level", "error", *self._options,
+            "--initial-cluster", cluster, "--log-level", "error", *self._options, *options,
             stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL,
         )  # fmt: skip
 
