@@ -1,10 +1,19 @@
 """Reads the address of a state store, as in `Node(states="postgresql://db/app")`."""
 
+import logging
+import os
+from pathlib import Path
+
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url
+from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import ConfigError
+from quorate.core.values.saved_text import setting
 
 from .port import StateStore
+from .redis_url import is_redis_url
 from .sqlite import SqliteStates
+
+log = logging.getLogger("quorate.registry")
 
 
 def state_store(address: str) -> StateStore:
@@ -12,24 +21,40 @@ def state_store(address: str) -> StateStore:
 
     The message never has the address, which may contain a password.
     """
-    scheme, found, rest = address.partition("://")
+    url = setting(address)
+    if (path := _file_of_earlier_version(address) or sqlite_path(url)) is not None:
+        return SqliteStates(path)
     try:
-        if scheme == "sqlite" and rest:
-            return SqliteStates(rest)
-        if is_postgres_url(address):
+        if is_postgres_url(url):
             from .postgres import PostgresStates
 
-            return PostgresStates(address)
-        if scheme in ("redis", "rediss") and found:
+            return PostgresStates(url)
+        if is_redis_url(url):
             from .redis import RedisStates
 
-            return RedisStates(address)
+            return RedisStates(url)
     except ImportError as error:
-        extra = "redis" if scheme.startswith("redis") else "postgres"
+        extra = "redis" if is_redis_url(url) else "postgres"
         raise ConfigError(f"states in {extra} need {error.name}: pip install 'quorate[{extra}]'") from None
-    except ValueError:
-        raise ConfigError(f"states is not a valid {scheme} address") from None
     raise ConfigError(
         "states must be voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out for the "
         "coordination store"
     )
+
+
+def _file_of_earlier_version(address: str) -> Path | None:
+    """Earlier versions took all that follows `sqlite://` for the name of the file. If that file exists, it has the states."""
+    scheme, _, name = address.partition("://")
+    if scheme != "sqlite" or not (name == ":memory:" or os.path.isfile(name)):
+        return None
+    try:
+        meant = sqlite_path(setting(address))
+    except ConfigError:
+        return Path(name)
+    if meant is not None and meant.resolve() != Path(name).resolve():
+        log.warning(
+            "the states are in the file %r, which an earlier version has created, and not in %r. To change that, stop all "
+            "nodes, and rename the file, with its -wal and -shm",
+            *(name, str(meant)),
+        )
+    return Path(name)

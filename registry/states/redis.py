@@ -22,6 +22,7 @@ from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
+from .redis_url import client_url
 
 log = logging.getLogger("quorate.registry")
 
@@ -87,12 +88,12 @@ redis.call('SADD', KEYS[2], KEYS[2])
 
 
 class RedisStates(CheckedStore):
-    """A `StateStore`. `url` is `redis://:password@host:6379/0`, or `rediss://...` with TLS. Raises `ValueError`."""
+    """A `StateStore`. `url` is `redis://:password@host:6379/0`, or `rediss://...` with TLS. Raises `ConfigError`."""
 
     name = "redis"
 
     def __init__(self, url: str) -> None:
-        self._pool = BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
+        self._pool = _pool_at(client_url(url, lambda one: _pool_at(one).make_connection()))
         self._redis: Any = Redis(connection_pool=self._pool)
         self._read = self._redis.register_script(READ)
         self._list = self._redis.register_script(LIST)
@@ -204,6 +205,10 @@ class RedisStates(CheckedStore):
                 policy,
             )
         self._knows_policy = True
+
+
+def _pool_at(url: str) -> Any:
+    return BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
 
 
 def _keys(owner: bytes, *keys: bytes) -> list[str]:

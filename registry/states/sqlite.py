@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+from quorate.consensus.engines.sql.sqlite_connection import FULL_SYNC
+
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 
@@ -88,7 +90,7 @@ class SqliteFile:
         try:
             if self._database is None:
                 self._database = sqlite3.connect(self._path)
-                self._database.executescript(self._schema)
+                self._database.executescript(FULL_SYNC + self._schema)
             if self._check is not None:
                 self._check(self._database)
                 self._check = None

@@ -1,25 +1,20 @@
 """Reads the address of a database, as in `Node(store="postgresql://db/app")`."""
 
 from quorate.core import ConfigError
+from quorate.core.values.saved_text import setting
 
 from .port import LogDatabase
 from .postgres_url import is_postgres_url
+from .sqlite_url import sqlite_path
 
 
 def database_at(text: str) -> LogDatabase | None:
     """The database with this URL, not yet connected; None for anything else. Raises `ConfigError`."""
-    text = text.strip()
-    scheme, found, rest = text.partition("://")
-    kind = scheme.lower().partition("+")[0] if found else ""
-    if kind == "sqlite":
+    text = setting(text)
+    if (path := sqlite_path(text)) is not None:
         from .sqlite import SqliteLog
 
-        if rest.strip("/") in ("", ":memory:") or "?" in rest:
-            raise ConfigError(
-                "the store in SQLite needs the path of a file, without parameters: sqlite://quorate.db, or "
-                "sqlite:///var/lib/app/quorate.db"
-            )
-        return SqliteLog(rest)
+        return SqliteLog(path)
     if is_postgres_url(text):
         try:
             from .postgres import PostgresLog

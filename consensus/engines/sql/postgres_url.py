@@ -58,7 +58,7 @@ _IGNORED = """
 client_encoding command_timeout conn_health_checks conn_max_age connection_limit gssencmode keepalives keepalives_count
 keepalives_idle keepalives_interval load_balance_hosts max_overflow pool pool_max_conns pool_min_conns pool_size
 pool_timeout prepare_threshold prepared_statement_cache_size preparethreshold socket_timeout sslcompression sslsni
-statement_cache_size supa tcp_user_timeout uselibpqcompat
+statement_cache_size supa tcp_user_timeout uselibpqcompat workaround
 """
 # The first words of the server's settings, such as statement_timeout. The server checks the whole name.
 _SETTINGS = """

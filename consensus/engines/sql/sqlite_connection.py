@@ -6,7 +6,6 @@ It is no executor's thread, because those refuse work while the interpreter exit
 import asyncio
 import os
 import sqlite3
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -26,6 +25,8 @@ Work = Callable[[sqlite3.Connection], T]
 LOOK_S = 0.05  # between calls of `look`
 LOCKED_S = 2.0  # for which a statement waits for another writer
 RETRY_S = 0.001  # SQLite's own waits grow to 100 ms, and a busy writer would always come first
+# On macOS, a plain fsync leaves the data in the drive's cache. Other systems ignore these.
+FULL_SYNC = "PRAGMA fullfsync = ON; PRAGMA checkpoint_fullfsync = ON;"
 LASTING = (
     sqlite3.SQLITE_CANTOPEN,
     sqlite3.SQLITE_READONLY,
@@ -133,7 +134,7 @@ class SqliteConnection:
             )
             try:
                 self._database.execute(f"PRAGMA synchronous = {'FULL' if self._synced else 'NORMAL'}")
-                self._database.execute(f"PRAGMA fullfsync = {sys.platform == 'darwin'}")
+                self._database.executescript(FULL_SYNC)
             except sqlite3.Error:
                 self.disconnect()
                 raise
