@@ -44,6 +44,7 @@ from quorate.registry.records.batcher import Batcher
 from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
 from quorate.registry.records.txn_groups import TxnGroups
 
+from .availability import Availability
 from .checked import Adapted, CheckedStore, checked, save_all_of
 from .coordination import REMINDERS, CoordinationStates
 from .key_index import KeyIndex, indexed_keys
@@ -88,7 +89,7 @@ def reminders_of(name: bytes) -> bytes:
 class Stores:
     """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None.
 
-    There is a `tenancy` if the states are in a database outside the cluster. There are `batches` if their store can commit any.
+    There are a `tenancy` and an `availability` if the states are in a database outside the cluster. There are `batches` if their store can commit any.
     """
 
     def __init__(
@@ -106,11 +107,13 @@ class Stores:
         self.reminders = CoordinationStates(store, groups, readable)
         self.states: CoordinationStates | VoterStates | CheckedStore = self.reminders
         self.tenancy: Tenancy | None = None
+        self.availability: Availability | None = None
         if isinstance(states, VoterStates):
             self.states = states
         elif states is not None:
             self.states = database = checked(states)
             self.tenancy = Tenancy(database, store, clock, task)
+            self.availability = Availability(self.tenancy, clock)
         save_all = save_all_of(self.reminders if states is None else states)
         self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))
         self._report_at = -inf
@@ -158,6 +161,8 @@ class Stores:
         await self.reminders.delete(reminders_of(name), Fence(0, revision, 0))
 
     def report(self, name: bytes, error: Exception) -> None:
+        if self.availability is not None:
+            self.availability.doubt()
         if (now := self.clock.monotonic()) >= self._report_at:
             self._report_at = now + REPORT_S
             log.warning(

@@ -54,7 +54,8 @@ class StateStore(Protocol):
 
     An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
     entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. One more owner,
-    `b"cluster"`, has only a fence, which says which cluster uses the database.
+    `b"cluster"`, has only a fence, which says which cluster uses the database. To check the database, a node reads that
+    fence regularly, and may save it again unchanged.
 
     A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.

@@ -45,6 +45,8 @@ class Sweeper:
     def open(self) -> None:
         if self._stores.tenancy is not None:
             self._stores.tenancy.open()
+        if self._stores.availability is not None:
+            self._stores.task(self._stores.availability.run())
         self._watch = self._store.watch(IN_USE, self._changed)
         self._members = self._store.watch(MEMBERS, self._members_changed)
         self._members_changed(())

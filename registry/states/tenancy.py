@@ -65,6 +65,7 @@ class Tenancy:
         self._lock = asyncio.Lock()
         self._begun = 0  # checks
         self._verdict = (0, "")  # the number of the last check that has ended, and its refusal
+        self._unchecked: bytes | None = None  # the owner of a check that has not ended, or has raised
         self._taken: Fence | None = None  # the record that this node has written
         self._beats = count(1, 2)
 
@@ -79,7 +80,9 @@ class Tenancy:
         async with self._lock:
             if self._verdict[0] <= begun:  # otherwise a check that began after this call has ended
                 self._begun += 1
+                self._unchecked = owner
                 refusal = await self._check(owner)
+                self._unchecked = None
                 if refusal and refusal != self._verdict[1]:
                     log.error("%s", refusal)
                 self._verdict = (self._begun, refusal)
@@ -92,6 +95,24 @@ class Tenancy:
             return False
         async with self._lock:
             return await self.database.fence(TENANT) is None
+
+    async def probe(self, *, write: bool) -> None:
+        """Read the record. With `write`, also store it again if it is this cluster's, which changes nothing.
+
+        Raises `StateUnavailable` if it is that of another lasting cluster, and what the stores raise.
+        """
+        async with self._lock:
+            last = await self.database.fence(TENANT)
+            if last is not None and last.ownership == await self._cluster_id():
+                if write:
+                    with suppress(StaleFence):
+                        await self.database.save(TENANT, b"", last, {})
+                return
+        if last is not None and last.write == LASTING:
+            raise StateUnavailable(self._refusal())
+        if self._unchecked is not None:  # perhaps the record could not be written
+            with suppress(StateUnavailable):
+                await self.require(self._unchecked)
 
     async def take(self) -> None:
         """Become the tenant, whoever it is now. Raises what the stores raise."""
@@ -107,6 +128,9 @@ class Tenancy:
             with suppress(StaleFence):  # another cluster was faster
                 await self._follow(last)
                 return ""
+        return self._refusal()
+
+    def _refusal(self) -> str:
         # Callers get only the first 180 characters of the reason for a failed start.
         return (
             f"the state store ({self.database.name}) belongs to another cluster; nothing was changed. Join that with `cluster` "

@@ -1,0 +1,86 @@
+"""Whether a node can use its database of states, for its readiness.
+
+Only probes decide, because the failure of one owner may be its own, such as a locked row. The first probe, and each after
+any failure, also writes. Otherwise a node only reads one record in `IDLE_S`.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from quorate.consensus import StoreError
+from quorate.core import Clock, sleep, timeout
+from quorate.core.values.passwords import without_quoted_passwords
+from quorate.registry.errors import StateUnavailable
+
+from .tenancy import ASK_S, Tenancy
+
+log = logging.getLogger("quorate.registry")
+
+IDLE_S = 30.0
+RETRY_S = 2.0  # between two probes, at least
+FAILURES = 3  # of probes in a row, after which a database that has worked counts as unusable
+FIRST_REPLY_S = 1.0  # for which a new node is ready although its first probe has not ended
+
+
+class Availability:
+    """Probes one node's database while `run` runs."""
+
+    def __init__(self, tenancy: Tenancy, clock: Clock) -> None:
+        self._tenancy = tenancy
+        self._clock = clock
+        self._name = f"the state store ({tenancy.database.name})"
+        self._doubted = asyncio.Event()
+        self._unanswered_since: float | None = None  # until the first probe has ended
+        self._failures_left = 1  # a database that has never worked gets no patience
+        self._why = ""
+
+    def why_not(self) -> str:
+        """Why the database cannot be used, or ""."""
+        since = self._unanswered_since
+        if since is not None and self._clock.monotonic() - since > FIRST_REPLY_S:
+            return f"{self._name} has not replied yet"
+        return self._why
+
+    def doubt(self) -> None:
+        """An owner's request has failed."""
+        self._doubted.set()
+
+    async def run(self) -> None:
+        self._unanswered_since = self._clock.monotonic()
+        self.doubt()
+        while True:
+            write = self._doubted.is_set()
+            self._doubted.clear()
+            await self._probe(write=write)
+            self._unanswered_since = None
+            await sleep(self._clock, RETRY_S)
+            with suppress(TimeoutError):
+                async with timeout(self._clock, IDLE_S - RETRY_S):
+                    await self._doubted.wait()
+
+    async def _probe(self, *, write: bool) -> None:
+        try:
+            async with timeout(self._clock, ASK_S):
+                await self._tenancy.probe(write=write)
+        except StoreError:  # the coordination store's trouble says nothing of the database
+            self.doubt()
+        except StateUnavailable as error:
+            self._failed(str(error))
+        except TimeoutError:
+            self._failed(f"{self._name} cannot be used: no reply within {ASK_S:g} s")
+        except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+            cause = without_quoted_passwords(str(error).partition("\n")[0])
+            self._failed(f"{self._name} cannot be used: {type(error).__name__}: {cause}")
+        else:
+            if self._why:
+                log.info("%s can be used again", self._name)
+            self._failures_left, self._why = FAILURES, ""
+
+    def _failed(self, why: str) -> None:
+        self.doubt()
+        self._failures_left -= 1
+        if self._failures_left == 0:
+            log.warning("this node is not ready, because %s", why)
+        if self._failures_left <= 0:
+            self._why = why
