@@ -334,6 +334,11 @@ class Singletons:
         """The nodes with a live session, as this node last knew."""
         return sorted(self._directory.members.values(), key=lambda member: member.node)
 
+    def why_no_states(self) -> str:
+        """Why this node cannot use the database of its states, or "". See `Node.health`."""
+        availability = self._parts.host.site.stores.availability
+        return "" if availability is None else availability.why_not()
+
     @property
     def draining(self) -> bool:
         """Whether this node gets no singletons, and moves those that run here to other nodes.
