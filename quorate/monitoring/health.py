@@ -15,7 +15,8 @@ class Health:
     If a node is not `live`, restart its process. That never depends on other nodes.
 
     It is `ready` while it has a session, its copy of the store is current, and it is not draining, whichever node
-    leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states.
+    leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
+    a database as `states`, the node must be able to use it.
     """
 
     live: bool
@@ -45,7 +46,7 @@ def health_of(
     elif isinstance(store, RaftStore) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
         why = f"the voters have committed nothing for {waited_s:.0f} s, although writes wait. Look at their disks"
     else:
-        why = _why_behind(store, timing)
+        why = _why_behind(store, timing) or singletons.why_no_states()
     if not why and isinstance(states, VoterStates):
         why = states.why_not_current()
     return Health(live=True, ready=not why, why=why)
