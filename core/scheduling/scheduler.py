@@ -213,11 +213,12 @@ class Scheduler:
         stack = self.monitor.stack_since(began)
         gc_time_s = self.monitor.gc_time_s(began)
         log.warning(
-            "%s blocked the event loop for at least %.3f s%s. Use `await asyncio.to_thread(...)` for blocking work%s",
+            "%s blocked the event loop for at least %.3f s%s. Use `await asyncio.to_thread(...)` for blocking work"
+            + (". Stack:\n%s" if stack else "%s"),  # only a format string can allow line breaks
             who,
             seconds,
             f" ({gc_time_s:.3f} s of that in garbage collection)" if gc_time_s > 0 else "",
-            f". Stack:\n{stack}" if stack else f" ({where})" if where else "",
+            stack or (f" ({where})" if where else ""),
             extra={
                 "quorate": {"event": "slow", "who": who, "seconds": seconds, "where": where, "stack": stack}
                 | {"gc_time_s": gc_time_s, "pid": pid}

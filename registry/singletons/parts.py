@@ -176,21 +176,19 @@ class Parts:
         """Log that the session is lost, and whether that is because this node's event loop did not run."""
         now = self._clock.monotonic()
         stood_s = max(now - self._due, self._late_s[-1])
-        why = "the store did not confirm it in time"
+        why, stack = "the store did not confirm it in time", None
         if stood_s >= STOOD_S:
             stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
             if stack is not None and "_session_changed" in stack:
                 stack = None  # the stack was taken only now
             why = f"the event loop of this node did not run for {stood_s:.1f} s"
-            why += (
-                f", and was last seen in\n{stack}"
-                if stack
-                else ". Its process was paused, or got no CPU time"
-            )
+            why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
         log.warning(
-            "the session of %s has ended, so its singletons stop, and may start on other nodes: %s",
+            "the session of %s has ended, so its singletons stop, and may start on other nodes: %s"
+            + ("\n%s" if stack else "%s"),  # only a format string can allow line breaks
             self._node.name,
             why,
+            stack or "",
         )
 
     def _warn_of_many(self) -> None:
