@@ -22,19 +22,22 @@ clock. A recorded entry never changes, and a completion always follows its invoc
 """
 
 import json
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, fields
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from math import isfinite
 from typing import Any, Literal, cast, get_args
 
 from quorate.core import QuorateError
 
+from .json_values import read_json
+
 OpType = Literal["invoke", "ok", "fail", "info"]
 Completion = Literal["ok", "fail", "info"]
 Process = int | str
 
-HEADER = '{"run":'  # begins the optional first line of a file, which describes the run: see `kept.py`
-
+_FIELDS = frozenset(("index", "time_ns", "time", "process", "type", "f", "key", "value"))
+_TYPES = get_args(OpType)
+_TIME_LIMIT_NS = 10**30  # far beyond any clock, and within the range of a float
 _NS = 1_000_000_000
 _encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
 
@@ -240,16 +243,57 @@ class History:
 
     @classmethod
     def parse(cls, lines: Iterable[str]) -> "History":
-        """Parse the lines of a history. Empty lines and a header are skipped. Raises `HistoryError`."""
+        """Parse the lines of a history, as `from_json` does. Raises `HistoryError`."""
+        return cls.from_json("\n".join(line.removesuffix("\n") for line in lines))
+
+    @classmethod
+    def from_json(cls, text: str) -> "History":
+        """Parse JSON lines or a JSON array. Empty lines, comments and a header are skipped. Raises `HistoryError`.
+
+        An entry needs `process`, `type` and `f`. If it has an `index`, that must be its position.
+        """
         history = cls()
-        for number, line in enumerate(lines, start=1):
-            if not line.strip() or (number == 1 and line.startswith(HEADER)):
-                continue
-            op = _parse_op(line, number)
-            if op.index != len(history):
-                raise HistoryError(f"line {number}: expected index {len(history)}, found {op.index}")
-            history._admit(op)
+        try:
+            for place, (line, record) in enumerate(read_json(text)):
+                if place or not is_header(record):
+                    history._admit_record(line, record)
+        except ValueError as error:
+            raise HistoryError(str(error)) from error
         return history
+
+    def _admit_record(self, line: int, record: Any) -> None:
+        try:
+            op = _json_op(record, len(self))
+        except HistoryError as error:
+            raise HistoryError(f"line {line} is not a history entry: {error}") from None
+        try:
+            if op.index != len(self):
+                raise HistoryError(
+                    f"expected index {len(self)}, found {op.index}. If no entry is missing, leave out the indices"
+                )
+            self._admit(op)
+        except HistoryError as error:
+            raise HistoryError(f"line {line}: {error}") from None
+
+
+def is_header(record: object) -> bool:
+    """Whether this first value of a file describes the run, and is not an entry: see `kept.py`."""
+    return isinstance(record, dict) and "run" in record and "type" not in record
+
+
+def check_fields(record: Mapping[str, Any]) -> None:
+    """Raise `HistoryError` for a field such as `Value`, which must not be ignored as other unknown fields are."""
+    for name in sorted(record.keys() - _FIELDS):
+        meant = name.strip().lower()
+        if meant in _FIELDS and meant not in record:
+            raise HistoryError(f"the field {name!r} must be written {meant!r}")
+
+
+def checked_time(time_ns: int) -> int:
+    """Return the time of an entry that was read. Raises `HistoryError` if it is too large."""
+    if abs(time_ns) >= _TIME_LIMIT_NS:
+        raise HistoryError("the time has more than 30 digits")
+    return time_ns
 
 
 def _json(value: Any, index: int) -> Any:
@@ -266,22 +310,40 @@ def _json(value: Any, index: int) -> Any:
     raise HistoryError(f"entry {index}: {value!r} is not a JSON value, so it was not recorded")
 
 
-def _parse_op(line: str, number: int) -> Op:
-    try:
-        record = json.loads(line)
-    except ValueError as error:
-        raise HistoryError(f"line {number} is not valid JSON: {error}") from error
-    match record:
-        case {
-            "index": int(index),
-            "time_ns": int(time_ns),
-            "process": int() | str() as process,
-            "type": str(type_),
-            "f": str(f),
-            **rest,
-        } if type_ in get_args(OpType) and not rest.keys() - {"key", "value"}:
-            key = rest.get("key")
-            if key is None or isinstance(key, str):
-                return Op(index, time_ns, process, cast(OpType, type_), f, key, rest.get("value"))
-    wanted = ", ".join(field.name for field in fields(Op))
-    raise HistoryError(f"line {number} is not a history entry: expected an object with {wanted}")
+def _json_op(record: Any, place: int) -> Op:
+    if isinstance(record, list) and len(record) == 4:  # Jepsen's oldest form
+        record = dict(zip(("process", "type", "f", "value"), record, strict=True))
+    if not isinstance(record, dict):
+        raise HistoryError(f"expected an object with process, type, f and value, not {_shown(record)}")
+    check_fields(record)
+    if missing := [name for name in ("process", "type", "f") if name not in record]:
+        raise HistoryError(f"it has no {', '.join(missing)}")
+    type_ = record["type"]
+    if type_ not in _TYPES:
+        raise HistoryError(f"unknown type {_shown(type_)}; use {', '.join(_TYPES)}")
+    if type_ == "ok" and "value" not in record and (others := sorted(record.keys() - _FIELDS)):
+        raise HistoryError(f'it has {others[0]!r}, but no value. Rename the field, or add "value": null')
+    time = "time_ns" if "time_ns" in record else "time"
+    key = _field(record, "key", (str, int, type(None)), "a string, a whole number or null")
+    return Op(
+        _field(record, "index", (int,), "a whole number", place),
+        checked_time(_field(record, time, (int,), "a whole number of nanoseconds", place)),
+        _field(record, "process", (int, str), "a whole number or a string"),
+        cast(OpType, type_),
+        _field(record, "f", (str,), "a string"),
+        None if key is None else str(key),
+        record.get("value"),
+    )
+
+
+def _field(
+    record: Mapping[str, Any], name: str, kinds: tuple[type, ...], wanted: str, default: object = None
+) -> Any:
+    value = record.get(name, default)
+    if type(value) not in kinds:
+        raise HistoryError(f"{name} must be {wanted}, not {_shown(value)}")
+    return value
+
+
+def _shown(value: object) -> str:
+    return {list: "an array", dict: "an object"}.get(type(value)) or json.dumps(value)[:40]

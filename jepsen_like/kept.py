@@ -8,16 +8,20 @@ it. The number of entries reveals a file that was cut short. Reading a file chec
 """
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import asdict, fields, is_dataclass
 from types import UnionType
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 from .goals import Goals
-from .history import HEADER, History, HistoryError
+from .history import History, HistoryError, is_header
+from .json_values import after_gap, read_json
 from .record import RunRecord
 
 LOG_LIMIT = 200_000  # characters of one node's log
+
+_HEADER = re.compile(r'\{\s*(?:"entries"\s*:\s*\d+\s*,\s*)?"run"\s*:\s*\{')
 
 T = TypeVar("T")
 
@@ -33,17 +37,19 @@ def kept(record: RunRecord) -> str:
 
 def parse_kept(text: str) -> RunRecord | None:
     """Return the record that `kept` wrote, or None if the text has no header. Raises `HistoryError`."""
-    if not text.startswith(HEADER):
+    if not _HEADER.match(text, start := after_gap(text)):
         return None
-    lines = text.splitlines()
-    history = History.parse(lines)
+    line = text.count("\n", 0, start) + 1
     try:
-        header = json.loads(lines[0])
+        _, header = next(read_json(text))
+        if not is_header(header):
+            return None
+        history = History.from_json(text)
         run, entries = header["run"], header["entries"]
         record = from_json(RunRecord, {**run, "homes": dict(run.get("homes", ())), "history": history})
         Goals(record.goals).verdict()  # raises if an event is malformed
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise HistoryError(f"line 1 does not describe a run: {type(error).__name__}: {error}") from error
+        raise HistoryError(f"line {line} does not describe a run: {type(error).__name__}: {error}") from error
     if entries != len(history):
         raise HistoryError(f"the run had {entries} entries, but the file has {len(history)}")
     return record

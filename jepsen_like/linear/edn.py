@@ -5,6 +5,9 @@
 nil, true, false, numbers, strings and characters become what they are in JSON. Keywords and symbols become `Keyword` and
 `Symbol`, lists and vectors become lists, sets become `EdnSet`, and maps become dicts with string keys. A tag
 (`#inst "..."`, or a record such as `#jepsen.history.Op{...}`) is dropped and its value kept; `#_` drops the value, too.
+What Clojure prints beyond EDN is read too: `0x1b` is an integer, and `#:a{:b 1}` is `{:a/b 1}`. Forms that JSON has no value
+for (`1/2`, `##Inf`, `#"regex"`, `#'var`, `#<Object>`) become a `Symbol` with their text. A line that begins with `# ` or `//`
+is a comment.
 Malformed text raises `HistoryError`. Pure. (https://github.com/edn-format/edn)
 """
 
@@ -14,11 +17,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorate.jepsen_like.history import HistoryError
+from quorate.jepsen_like.json_values import too_deep, too_long_number
 
 _TOKEN = re.compile(
-    r"""[\s,]+ | ;[^\n]*
-    | (?P<string>"(?:[^"\\]|\\.)*")
-    | (?P<open>\#\{|[(\[{])
+    r"""[\s,]+ | ;[^\n]* | (?<![^\n])(?:\#+(?=\s)|//)[^\n]*
+    | (?P<string>"[^"\\]*(?:\\.[^"\\]*)*")
+    | (?P<printed>\#"[^"\\]*(?:\\.[^"\\]*)*" | \#<[^>\n]*>+ | \#\#(?:-?Inf|NaN)\b | \#'[^\s,;"()\[\]{}\\]+)
+    | (?P<open>\#\{|\#:[^\s,;"()\[\]{}\\]+\s*\{|[(\[{])
     | (?P<close>[)\]}])
     | (?P<discard>\#_)
     | (?P<tag>\#[A-Za-z][\w.*+!?$%&=<>/-]*)
@@ -26,10 +31,12 @@ _TOKEN = re.compile(
     | (?P<atom>[^\s,;"()\[\]{}\\\#][^\s,;"()\[\]{}\\]*)""",
     re.VERBOSE | re.DOTALL,
 )
-_CLOSES = {"(": ")", "[": "]", "{": "}", "#{": "}"}
+_CLOSES = {"(": ")", "[": "]", "{": "}"}
 _INTEGER = re.compile(r"[+-]?(?:0|[1-9]\d*)N?")
+_HEX = re.compile(r"[+-]?0[xX][0-9A-Fa-f]+")
+_RATIO = re.compile(r"[+-]?\d+/\d+")
 _FLOAT = re.compile(r"[+-]?(?:0|[1-9]\d*)(?:\.\d*)?(?:[eE][+-]?\d+)?M?")
-_NAME = re.compile(r"[A-Za-z*+!_?$%&=<>./|'-][\w*+!?$%&=<>.:/|'\#-]*")
+_NAME = re.compile(r"(?:[^\W\d]|[*+!?$%&=<>./|'-])[\w*+!?$%&=<>.:/|'\#-]*")
 _ESCAPE = re.compile(r"\\(u[0-9A-Fa-f]{4}|[0-7]{1,3}|.)", re.DOTALL)
 _ESCAPES = {"t": "\t", "r": "\r", "n": "\n", "b": "\b", "f": "\f", "\\": "\\", '"': '"'}
 _CHARACTERS = {
@@ -112,11 +119,16 @@ def _read(text: str) -> Iterator[tuple[int, Any, list[int]]]:
         if kind == "open":
             stack.append(_Open(word, here))
             continue
-        if kind == "close":
-            value, here = _close(stack, word, here)
-            top = stack[-1]
-        else:
-            value = _scalar(kind, word, here)
+        try:
+            if kind == "close":
+                value, here = _close(stack, word, here)
+                top = stack[-1]
+            else:
+                value = _scalar(kind, word, here)
+        except ValueError:
+            raise HistoryError(too_long_number(here)) from None
+        except RecursionError:  # in the key of a map
+            raise HistoryError(too_deep(here)) from None
         if _discarded(top):
             continue
         if len(stack) == 1:
@@ -146,22 +158,30 @@ def _discarded(top: _Open) -> bool:
 
 def _close(stack: list[_Open], word: str, line: int) -> tuple[Any, int]:
     done = stack[-1]
-    if len(stack) == 1 or _CLOSES[done.bracket] != word:
+    if len(stack) == 1 or _CLOSES[done.bracket[-1]] != word:
         raise HistoryError(f"line {line}: {word!r} does not match an opening bracket")
     if done.prefixes:
         raise HistoryError(f"line {line}: a tag or #_ without a value")
     stack.pop()
-    match done.bracket:
-        case "{":
-            if len(done.values) % 2:
-                raise HistoryError(f"line {done.line}: a map key without a value")
-            keys = [key if isinstance(key, str) else json.dumps(key) for key in done.values[::2]]
-            if len(set(keys)) < len(keys):
-                raise HistoryError(f"line {done.line}: a map with duplicate keys")
-            return dict(zip(keys, done.values[1::2], strict=True)), done.line
-        case "#{":
-            return EdnSet(done.values), done.line
-    return done.values, done.line
+    if done.bracket == "#{":
+        return EdnSet(done.values), done.line
+    return _map(done) if word == "}" else done.values, done.line
+
+
+def _map(done: _Open) -> dict[str, Any]:
+    if len(done.values) % 2:
+        raise HistoryError(f"line {done.line}: a map key without a value")
+    namespace = done.bracket[2:-1].strip()
+    keys = [_key(key, namespace) for key in done.values[::2]]
+    if len(set(keys)) < len(keys):
+        raise HistoryError(f"line {done.line}: a map with duplicate keys")
+    return dict(zip(keys, done.values[1::2], strict=True))
+
+
+def _key(key: Any, namespace: str) -> str:
+    if namespace and isinstance(key, Keyword | Symbol):
+        return type(key)(key.removeprefix("_/") if "/" in key else f"{namespace}/{key}")
+    return key if isinstance(key, str) else json.dumps(key)
 
 
 def _scalar(kind: str, word: str, line: int) -> Any:
@@ -170,17 +190,21 @@ def _scalar(kind: str, word: str, line: int) -> Any:
     if kind == "char":
         name = word[1:]
         return _CHARACTERS.get(name) or (chr(int(name[1:], 16)) if len(name) == 5 else name)
+    if kind == "printed":
+        return Symbol(word)
     if word in _CONSTANTS:
         return _CONSTANTS[word]
-    if word[0] == ":" and _NAME.fullmatch(word, 1):
+    if word[0] == ":" and len(word) > 1:  # Clojure makes a keyword of any text
         return Keyword(word[1:])
     if _INTEGER.fullmatch(word):
         return int(word.rstrip("N"))
     if _FLOAT.fullmatch(word):
         return float(word.rstrip("M"))
-    if _NAME.fullmatch(word):
+    if _HEX.fullmatch(word):
+        return int(str(int(word, 16)))  # `str` applies the limit on digits
+    if _NAME.fullmatch(word) or _RATIO.fullmatch(word):
         return Symbol(word)
-    raise HistoryError(f"line {line}: {word!r} is not valid EDN")
+    raise HistoryError(f"line {line}: {word[:40]!r} is not valid EDN")
 
 
 def _unescape(what: str, line: int) -> str:

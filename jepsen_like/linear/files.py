@@ -1,11 +1,12 @@
 """Reads histories in this library's format and in those of other tools, from their text.
 
     JSON lines   this library's: {"index":0,"time_ns":0,"process":3,"type":"invoke","f":"read","key":null,"value":null}
+    JSON         of other tools: the same with `time`, with more fields or fewer, or all in one array
     EDN          Jepsen's and Knossos's, a map per line or all in one vector or list:
                  {:process 3, :type :invoke, :f :read, :value nil}; also Porcupine's kv files, which have a :key
     logs         Porcupine's etcd logs: INFO  jepsen.util - 3    :invoke    :cas    [1 2]
 
-The first character outside of comments decides which format it is. In EDN, keywords become strings, and entries are
+The first line that is not a comment decides which format it is. In EDN, keywords become strings, and entries are
 numbered in the order of the file. No entry is skipped: if its type is unknown, or if it cannot follow those before it, an
 error names its line. Pure: the caller has read the file.
 """
@@ -15,11 +16,25 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, cast, get_args
 
-from quorate.jepsen_like.history import Completion, History, HistoryError, Op, OpType, Process
+from quorate.jepsen_like.history import (
+    Completion,
+    History,
+    HistoryError,
+    Op,
+    OpType,
+    Process,
+    check_fields,
+    checked_time,
+)
+from quorate.jepsen_like.json_values import after_gap, too_deep
 
 from .edn import EdnSet, Keyword, read_edn, read_edn_entries
 
 _LOG = re.compile(r"INFO\s+jepsen\.util\s+-\s+(\S+)\s+:(\w+)\s+:([\w-]+)\s+(.*)")
+_JSON = re.compile(r'\{\s*["}] | (\[\s*)?\[\s*(\d+|"\w+")\s*,\s*"', re.VERBOSE)
+_JSON_NAME = re.compile(r'\{\s*"[^"\n]*"(:|\s+:\s)')  # EDN has no colon after a key
+_COMMENT = re.compile(r"#|;|//")
+_TAG = re.compile(r"^[ \t]*#[\w.:/-]*[ \t]*[{\[(]", re.MULTILINE)  # a line of EDN that looks like a comment
 _NS = 1_000_000_000
 _FIELDS: tuple[str, ...] = ("process", "type", "f", "value")
 
@@ -37,28 +52,28 @@ class _Entry:
 
 def parse_history(text: str) -> History:
     """Return the history in this text, whatever its format. Raises `HistoryError`, which names the line."""
-    first = re.search(r"^\s*(?!;)(\S.*)$", text, re.MULTILINE)
-    if first is None:
-        raise HistoryError("the history is empty")
-    start = first.group(1)
-    if re.match(r'\{\s*("|\})', start):
-        return History.parse(text.splitlines())
-    if start.startswith("INFO"):
+    text = text.removeprefix("\ufeff")
+    at = after_gap(text)
+    if _JSON.match(text, at) or (
+        text.startswith("[", at) and _JSON_NAME.match(text, after_gap(text, at + 1))
+    ):
+        return History.from_json(text)
+    if text.startswith("INFO", at):
         return _history(_log_entries(text))
-    if start[0] in "{[(#":
+    if text.startswith(("{", "[", "("), at) or _TAG.search(text, 0, at):
         return _history(_edn_entries(text))
-    raise HistoryError(
-        f"line {text.count(chr(10), 0, first.start(1)) + 1}: neither JSON lines, nor EDN, nor a log of "
-        f"jepsen.util: {start[:40]!r}"
-    )
+    if at == len(text):
+        raise HistoryError("the history is empty")
+    line, start = text.count("\n", 0, at) + 1, text[at : at + 40].partition("\n")[0]
+    raise HistoryError(f"line {line}: neither JSON lines, nor EDN, nor a log of jepsen.util: {start!r}")
 
 
 def _history(entries: Iterable[_Entry]) -> History:
     history = History()
     under_way: dict[Process, Op] = {}
     for entry in entries:
-        time_s = entry.time_ns / _NS
         try:
+            time_s = checked_time(entry.time_ns) / _NS
             if entry.type == "invoke":
                 under_way[entry.process] = history.invoke(
                     time_s, entry.process, entry.f, entry.key, entry.value
@@ -74,6 +89,8 @@ def _history(entries: Iterable[_Entry]) -> History:
                 history.complete(time_s, invoked, entry.type, entry.value)
         except HistoryError as error:
             raise HistoryError(f"line {entry.line}: {error}") from None
+        except RecursionError:
+            raise HistoryError(too_deep(entry.line)) from None
     return history
 
 
@@ -100,10 +117,18 @@ def _edn_entries(text: str) -> Iterator[_Entry]:
             value = dict(zip(_FIELDS, value, strict=True))
         if not isinstance(value, dict):
             raise HistoryError(f"line {line}: a map with :process, :type, :f and :value was expected")
-        yield _edn_entry(line, number, value)
+        try:
+            entry = _edn_entry(line, number, value)
+        except RecursionError:
+            raise HistoryError(too_deep(line)) from None
+        yield entry
 
 
 def _edn_entry(line: int, number: int, found: dict[str, Any]) -> _Entry:
+    try:
+        check_fields(found)
+    except HistoryError as error:
+        raise HistoryError(f"line {line}: {error}") from None
     missing = [f":{name}" for name in ("process", "type", "f") if name not in found]
     if missing:
         raise HistoryError(f"line {line}: the entry has no {', '.join(missing)}")
@@ -139,20 +164,23 @@ def _plain(value: Any) -> Any:
 
 
 def _log_entries(text: str) -> Iterator[_Entry]:
-    for line, words in enumerate(text.splitlines(), start=1):
-        if not words.strip():
+    for line, words in enumerate(text.split("\n"), start=1):
+        if not words.strip() or _COMMENT.match(words.lstrip()):
             continue
         found = _LOG.fullmatch(words.strip())
         if found is None:
             raise HistoryError(f"line {line}: not an entry of jepsen.util: {words[:60]!r}")
         process, type_, f, rest = found.groups()
-        if not process.isdecimal():
-            raise HistoryError(f"line {line}: {process!r} is not a process")
-        try:
-            values = [value for _, value in read_edn(rest)]
+        if not process.isdecimal() or len(process) > 100:
+            raise HistoryError(f"line {line}: {process[:40]!r} is not a process")
+        try:  # a keyword, such as :timed-out, is no value
+            values = [None if isinstance(value, Keyword) else _plain(value) for _, value in read_edn(rest)]
         except HistoryError as error:
-            raise HistoryError(f"line {line}: {rest!r} is not a value ({error})") from None
+            raise HistoryError(
+                f"line {line}: {rest[:60]!r} is not a value ({str(error).partition(': ')[2]})"
+            ) from None
+        except RecursionError:
+            raise HistoryError(too_deep(line)) from None
         if type_ not in get_args(OpType) or len(values) != 1:
             raise HistoryError(f"line {line}: a type, an f and one value were expected")
-        value = None if isinstance(values[0], Keyword) else _plain(values[0])  # :timed-out and its like
-        yield _Entry(line, line, int(process), cast(OpType, type_), f, None, value)
+        yield _Entry(line, line, int(process), cast(OpType, type_), f, None, values[0])

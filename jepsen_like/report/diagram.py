@@ -9,12 +9,13 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.history import Op, Process
 from quorate.jepsen_like.record import Delivery, FaultRecord, RunRecord, Window
 
 from .excerpts import span_of
 from .marks import Mark, reigns_of
-from .text import brief, escape, plain
+from .text import brief, escape
 
 GUTTER = 96
 WIDTH = 1100  # the least width
@@ -128,9 +129,9 @@ def _events(
         for reign in reigns_of(record.leaders)
         if reign.from_ns <= until_ns and (reign.until_ns is None or reign.until_ns >= from_ns)
     ]
-    events = [(began, (css, plain(f"{who} {begins}"))) for began, _, css, who, begins, _ in spans]
+    events = [(began, (css, printable_lines(f"{who} {begins}"))) for began, _, css, who, begins, _ in spans]
     return events + [
-        (ended, (css, plain(f"{who} {ends}")))
+        (ended, (css, printable_lines(f"{who} {ends}")))
         for _, ended, css, who, _, ends in spans
         if ended is not None and ended <= until_ns
     ]
@@ -146,7 +147,7 @@ def _entry(sheet: _Sheet, record: RunRecord, op: Op, mark: Mark, culprit: bool) 
     else:
         x, node = sheet.processes[op.process], sheet.nodes[_home(record, op.process)]
         shape = _arrow(x, node, y) if op.type == "invoke" else _arrow(node, x, y)
-    label = sheet.label(x + 12, y - 6, plain(f"#{op.index} {text}{value}"))
+    label = sheet.label(x + 12, y - 6, printable_lines(f"#{op.index} {text}{value}"))
     sheet.parts.append(f'<g class="message {op.type}{" culprit" if culprit else ""}">{shape}{label}</g>')
 
 

@@ -10,13 +10,14 @@ import hashlib
 import pkgutil
 from typing import Any
 
+from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.record import SIMULATION, RunRecord
 
 from .excerpts import linked, shown_windows
 from .gaps import Gap, gaps_of
 from .marks import Mark, marks_of, page_data
 from .tables import fault_table, gap_table, latencies, log_list, operation_table, verdict_list
-from .text import count, duration, embedded, escape, figure, plain, seconds
+from .text import count, duration, embedded, escape, figure, seconds
 from .window import window_section
 
 STYLES = ("page.css",)
@@ -29,7 +30,9 @@ def render(record: RunRecord) -> str:
     marks = marks_of(record.history)
     windows, gaps = shown_windows(record), gaps_of(marks)
     data = page_data(record, marks, windows)
-    data["gaps"] = [[gap.key and plain(gap.key), gap.from_ns, gap.until_ns, gap.tried] for gap in gaps]
+    data["gaps"] = [
+        [gap.key and printable_lines(gap.key), gap.from_ns, gap.until_ns, gap.tried] for gap in gaps
+    ]
     seed = "" if record.seed is None else f"seed {record.seed} · "
     verdicts = (
         f'<section id="verdicts"><h2>Verdicts</h2>{verdict_list(record.verdicts, record.carried)}</section>'
@@ -50,7 +53,7 @@ def render(record: RunRecord) -> str:
             f'<script type="application/json" id="run">{embedded(data)}</script>',
         )
     )
-    title = f"{record.outcome}: {seed}{plain(record.workload)}"
+    title = f"{record.outcome}: {seed}{printable_lines(record.workload)}"
     script = "(() => {\n'use strict';\n" + "".join(asset(name) for name in SCRIPTS) + "})();\n"
     return page(title, body, script)
 

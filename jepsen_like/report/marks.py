@@ -8,11 +8,12 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, Generic, Literal, TypeVar
 
+from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.checkers import Interval, claim_intervals
 from quorate.jepsen_like.history import Completion, History, HistoryError, Op, Process
 from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord, Window
 
-from .text import plain, value_text
+from .text import value_text
 
 DOWN = ("kill", "crash")  # faults of kinds with these prefixes leave their nodes without a process
 PAUSED = ("pause",)
@@ -199,19 +200,21 @@ def page_data(record: RunRecord, marks: list[Mark], windows: Sequence[Window] = 
     observed = {key: held for key, held in owners_of(record).items() if key not in claims | effects}
     starts = [mark.from_ns for mark in marks] + [fault.from_ns for fault in record.faults]
     return {
-        "workload": plain(record.workload),
+        "workload": printable_lines(record.workload),
         "seed": record.seed,
-        "nodes": [plain(node) for node in record.nodes],
+        "nodes": [printable_lines(node) for node in record.nodes],
         "start": min([0, *starts]),
         "end": end_ns(record),
         **_mark_data(record, marks),
         "faults": _fault_data(record.faults),
-        "spans": [[plain(s.node), s.state, s.from_ns, s.until_ns] for s in spans_of(record.faults)],
-        "reigns": [[plain(r.node), r.term, r.from_ns, r.until_ns] for r in reigns_of(record.leaders)],
+        "spans": [[printable_lines(s.node), s.state, s.from_ns, s.until_ns] for s in spans_of(record.faults)],
+        "reigns": [
+            [printable_lines(r.node), r.term, r.from_ns, r.until_ns] for r in reigns_of(record.leaders)
+        ],
         "claims": [claim for held in (claims | effects | observed).values() for claim in _claim_data(held)],
         "by_effects": bool(effects),
         "observed": bool(observed),
-        "claims_error": plain(claims_error),
+        "claims_error": printable_lines(claims_error),
         "windows": [_window_data(window, marks) for window in windows],
     }
 
@@ -238,11 +241,11 @@ def _mark_data(record: RunRecord, marks: list[Mark]) -> dict[str, Any]:
         for name, cell in cells.items():
             columns[name].append(cell)
     return {
-        "rows": [plain(str(process)) for process in rows],
+        "rows": [printable_lines(str(process)) for process in rows],
         "numbered": [int(isinstance(process, int)) for process in rows],
-        "homes": [plain(record.homes.get(process, "")) for process in rows],
-        "fs": [plain(f) for f in functions.numbers],
-        "keys": [plain(key) for key in keys.numbers],
+        "homes": [printable_lines(record.homes.get(process, "")) for process in rows],
+        "fs": [printable_lines(f) for f in functions.numbers],
+        "keys": [printable_lines(key) for key in keys.numbers],
         "values": list(values.numbers),
         "marks": columns,
     }
@@ -252,13 +255,13 @@ def _fault_data(faults: Iterable[FaultRecord]) -> list[dict[str, Any]]:
     """Return the faults with their groups. The timeline has a row for each group."""
     return [
         {
-            "group": plain(group_of(fault.kind)),
-            "kind": plain(fault.kind),
-            "nodes": [plain(node) for node in fault.nodes],
+            "group": printable_lines(group_of(fault.kind)),
+            "kind": printable_lines(fault.kind),
+            "nodes": [printable_lines(node) for node in fault.nodes],
             "from": fault.from_ns,
             "until": fault.until_ns,
             "evidence": fault.evidence,
-            "detail": plain(fault.detail),
+            "detail": printable_lines(fault.detail),
         }
         for fault in faults
     ]
@@ -277,9 +280,9 @@ def _claim_data(held: list[Interval]) -> list[dict[str, Any]]:
         ends[lane : lane + 1] = [claim.until_ns]
         data.append(
             {
-                "key": plain(claim.key),
+                "key": printable_lines(claim.key),
                 "fence": claim.fence,
-                "owner": plain(claim.owner),
+                "owner": printable_lines(claim.owner),
                 "from": claim.from_ns,
                 "until": None if claim.until_ns == inf else claim.until_ns,
                 "lane": lane,
@@ -295,8 +298,8 @@ def _window_data(window: Window, marks: list[Mark]) -> dict[str, Any]:
     members = [n for n, mark in enumerate(marks) if not wanted.isdisjoint(mark.indices)]
     culprits = [n for n in members if window.culprit in marks[n].indices]
     return {
-        "key": None if window.key is None else plain(window.key),
+        "key": None if window.key is None else printable_lines(window.key),
         "marks": members,
         "culprit": culprits[0] if culprits else None,
-        "why": plain(window.why),
+        "why": printable_lines(window.why),
     }

@@ -11,11 +11,11 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 from xml.etree import ElementTree
 
+from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 from quorate.jepsen_like.verdict import Outcome, Verdict
 
 from .marks import marks_of
-from .text import plain
 
 SCHEMA = 1  # version of the JSON document; increases when a field changes its meaning or is removed
 
@@ -160,4 +160,4 @@ def _wall_s(run: RunSummary) -> float:
 
 def _xml(text: str) -> str:
     """Escape the characters that XML 1.0 cannot hold."""
-    return plain(text)
+    return printable_lines(text)

@@ -6,22 +6,15 @@ Histories contain whatever clients sent. Every text of a run must therefore pass
 import json
 from typing import Any
 
+from quorate.core.runtime.escapes import printable_lines
+
 _NS_UNITS = ((1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs"), (1, "ns"))
 _MARKUP = {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026"}
 
 
-def plain(text: str) -> str:
-    """Escape the characters that are invisible or cannot be encoded (`\\x00`, `\\ud800`, `\\u202e`)."""
-    if text.isprintable():
-        return text
-    return "".join(
-        c if c.isprintable() or c == "\n" else c.encode("unicode_escape").decode("ascii") for c in text
-    )
-
-
 def escape(text: object) -> str:
     """Escape a text for HTML, as content or between quotes."""
-    shown = plain(str(text))
+    shown = printable_lines(str(text))
     for char, entity in (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ('"', "&quot;"), ("'", "&#x27;")):
         shown = shown.replace(char, entity)
     return shown
@@ -29,18 +22,18 @@ def escape(text: object) -> str:
 
 def value_text(value: Any) -> str:
     """Return a value as JSON. What JSON cannot represent appears as its `repr`."""
-    return plain(json.dumps(value, ensure_ascii=False, default=repr))
+    return printable_lines(json.dumps(value, ensure_ascii=False, default=repr))
 
 
 def brief(value: Any) -> str:
     """Return a value in a short form: an object without its punctuation, anything else as JSON."""
     if isinstance(value, dict):
-        return plain(", ".join(f"{key} {_bare(item)}" for key, item in value.items()))
+        return printable_lines(", ".join(f"{key} {_bare(item)}" for key, item in value.items()))
     return _bare(value)
 
 
 def _bare(value: Any) -> str:
-    return plain(value) if isinstance(value, str) else value_text(value)
+    return printable_lines(value) if isinstance(value, str) else value_text(value)
 
 
 def figure(value: Any) -> str:

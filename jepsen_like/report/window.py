@@ -8,13 +8,14 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 
 from .diagram import diagram
 from .excerpts import NO_CULPRIT, linked, span_of
 from .marks import Mark, window_marks
-from .text import brief, count, escape, plain, seconds
+from .text import brief, count, escape, seconds
 
 GUTTER = 104
 ROW = 58
@@ -171,7 +172,7 @@ def _drawing(window: Window, members: Sequence[Mark], faults: Sequence[FaultReco
     for n, process in enumerate(rows):
         y = top + n * ROW
         parts.append(f'<line class="rule" x1="0" x2="{width:.0f}" y1="{y}" y2="{y}"/>')
-        label = plain(f"process {process}" if isinstance(process, int) else process)
+        label = printable_lines(f"process {process}" if isinstance(process, int) else process)
         shown = label if len(label) <= 13 else label[:12] + "…"
         parts.append(
             f'<text class="row" x="4" y="{y + 38}">{escape(shown)}<title>{escape(label)}</title></text>'

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
-from math import isfinite
+from math import inf
 from typing import Any
 
 from quorate.core import ConfigError
@@ -36,12 +36,16 @@ from quorate.presets import Preset
 from .checking import told
 from .results import Keep, Result, Which
 from .runner import RunSpec, run
+from .spec import AFTER_S
 
 MAX_SEEDS = 1_000_000
+MAX_NODES = 1_000
+MAX_TIME_S = 1_000_000
+MAX_OPERATIONS = 10_000_000  # of one run; all are planned before it begins
 RUN_LIMIT_S = 600.0
 """Seconds of real time for one run in a child process. A run that takes longer is assumed to hang."""
 
-_SEEDS = re.compile(r"(\d+)(?:\.\.(\d+))?")
+_SEEDS = re.compile(r"(\d{1,600})(?:\.\.(\d{1,600}))?")
 
 
 def parse_seeds(text: str) -> tuple[int, ...]:
@@ -65,8 +69,19 @@ def check_spec(spec: RunSpec) -> None:
     """Check that a spec can be run, before many are. Raises `ConfigError`, or `PlanError` for the faults."""
     if spec.preset not in tuple(Preset):
         raise ConfigError(f"unknown preset {spec.preset!r}: use {', '.join(Preset)}")
-    if not (isfinite(spec.time_s) and isfinite(spec.rate)):
+    if not (spec.time_s < inf and spec.rate < inf):
         raise ConfigError(f"time and rate must be finite, not {spec.time_s} and {spec.rate}")
+    if spec.nodes > MAX_NODES:
+        raise ConfigError(f"a simulated run has at most {MAX_NODES:,} nodes, not {spec.nodes:,}")
+    if spec.time_s > MAX_TIME_S:
+        raise ConfigError(
+            f"a simulated run lasts at most {MAX_TIME_S:,} s, not {spec.time_s:,}: use more seeds instead"
+        )
+    if spec.operations is None and spec.rate > MAX_OPERATIONS / (spec.time_s + AFTER_S):
+        raise ConfigError(
+            f"a simulated run has at most {MAX_OPERATIONS:,} operations, but {spec.rate:,} per second for "
+            f"{spec.time_s:g} s and {AFTER_S:g} s after the faults are more: lower the rate or the time"
+        )
     spec.settled()
 
 

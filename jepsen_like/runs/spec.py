@@ -9,11 +9,12 @@ import json
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from quorate.cluster_store import REPLICATED, require_packages
 from quorate.core import ConfigError, QuorateError
 from quorate.core.values.passwords import without_password
+from quorate.jepsen_like.json_values import read_json
 from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
 from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
 from quorate.jepsen_like.simulation import Stream
@@ -34,6 +35,15 @@ NEED_KEEPERS = (
     "crash-all-syncing",
     "crash-all-syncing-out-of-order",
 )
+
+_WHOLE = ("nodes", "members", "spares", "seed", "attempt", "client")
+_TYPES: Mapping[str, tuple[str, tuple[type, ...]]] = {
+    **dict.fromkeys(_WHOLE, ("a whole number", (int,))),
+    **dict.fromkeys(("time_s", "rate", "at_s"), ("a number", (int, float))),
+    **dict.fromkeys(("workload", "faults", "preset", "store"), ("a string", (str,))),
+    "snapshot_after_bytes": ("a whole number or null", (int, type(None))),
+    "watchdog": ("true or false", (bool,)),
+}
 
 Order = Literal["fifo", "seeded"]
 
@@ -165,14 +175,16 @@ class RunSpec:
     def parse(cls, text: str) -> "RunSpec":
         """Return the spec that `dump` wrote. Raises `ConfigError`."""
         try:
-            record = json.loads(text)
+            record = _saved_fields(text)
             if "plan" in record:
                 record["plan"] = parse_plan(json.dumps(record["plan"]))
             if "operations" in record:
                 record["operations"] = tuple(PlannedOp.from_json(each) for each in record["operations"])
+                for each in record["operations"]:
+                    _check_types({"at_s": each.at_s, "client": each.client})
             return cls(**record)
-        except (ValueError, TypeError, QuorateError) as error:
-            raise ConfigError(f"this is not a saved run:  {error}") from error
+        except (ValueError, TypeError, OverflowError, QuorateError) as error:
+            raise ConfigError(f"this is not a saved run: {error}") from error
 
     def random_faults(self, untouched: Sequence[str] = (), *, lossy: bool = False) -> tuple[Fault, ...]:
         """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`.
@@ -207,3 +219,20 @@ class RunSpec:
     def _planned_operations(self) -> tuple[PlannedOp, ...]:
         workload = find_workload(self.workload)()
         return workload.plan(Stream(self.seed, "operations"), self.names, self.time_s + AFTER_S, self.rate)
+
+
+def _saved_fields(text: str) -> dict[str, Any]:
+    """Return the one object in the text of a saved run. Raises `ValueError` or `TypeError`."""
+    match [value for _, value in read_json(text)]:
+        case [dict(record)]:
+            _check_types(record)
+            if record.get("order") not in (None, *get_args(Order)):
+                raise ValueError(f"order must be fifo, seeded or null, not {record['order']!r:.40}")
+            return record
+    raise ValueError("expected one JSON object, as --shrink saves it")
+
+
+def _check_types(record: Mapping[str, Any]) -> None:
+    for name, (wanted, kinds) in _TYPES.items():
+        if name in record and type(record[name]) not in kinds:
+            raise TypeError(f"{name} must be {wanted}, not {record[name]!r:.40}")

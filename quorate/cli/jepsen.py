@@ -11,14 +11,15 @@ The exit codes are verdicts, as those of Jepsen:
 """
 
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 from typer.core import TyperGroup
 
 from quorate.core import QuorateError
+from quorate.core.runtime.escapes import printable
 
 from .failures import CommandFailed, one_line
 
@@ -30,8 +31,6 @@ if TYPE_CHECKING:  # only the commands that need the checkers load them
 VERDICT_CODES = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 254
 DEFECT = 255
-
-T = TypeVar("T")
 
 _MODELS = "cas-register, kv, mutex, fenced-mutex or registry"
 _ENTRIES_SHOWN = 24
@@ -74,6 +73,9 @@ class _Group(TyperGroup):
             raise
         except (QuorateError, OSError) as error:
             raise NoVerdict(one_line(error)) from error
+        except MemoryError as error:
+            traceback.clear_frames(error.__traceback__)  # they hold the memory
+            raise NoVerdict("the command needs more memory than this process may use") from None
         except SystemExit as error:  # its code could pass for a verdict
             raise NoVerdict(f"the command was ended by {error!r}, without a verdict") from error
         except Exception as error:
@@ -140,7 +142,12 @@ def sim(
     jobs: Annotated[
         int | None,
         typer.Option(
-            "--jobs", "-j", help="Number of processes. Default: number of cores.", min=1, metavar="N"
+            "--jobs",
+            "-j",
+            help="Number of processes. Default: number of cores.",
+            min=1,
+            max=1024,
+            metavar="N",
         ),
     ] = None,
     plan: Annotated[
@@ -395,7 +402,7 @@ def list_workloads(
 def check(
     file: Annotated[
         Path,
-        typer.Argument(help="A history as JSON lines, Jepsen's EDN, or a Porcupine log.", metavar="FILE"),
+        typer.Argument(help="A history as JSON, Jepsen's EDN, or a Porcupine log.", metavar="FILE"),
     ],
     model: Annotated[
         str, typer.Option(help=f"The data type that the clients used: {_MODELS}.", metavar="MODEL")
@@ -434,15 +441,21 @@ def check(
         parse_history,
     )
 
+    from .sim.files import from_file
+
     found = find_model(model, **_initial(model, initial))
-    history = _read(file, parse_history)
-    result = check_linearizable(
-        history,
-        found,
-        rules=cast("Rules", rules),
-        max_steps=max_steps or MAX_STEPS,
-        max_states=max_states or MAX_STATES,
-    )
+
+    def checked(text: str) -> "tuple[History, LinearResult]":
+        history = parse_history(text)
+        return history, check_linearizable(
+            history,
+            found,
+            rules=cast("Rules", rules),
+            max_steps=max_steps or MAX_STEPS,
+            max_states=max_states or MAX_STATES,
+        )
+
+    history, result = from_file(file, checked)
     if json:
         from .output import print_json
 
@@ -483,6 +496,7 @@ def report_again(
     from quorate.jepsen_like.runs.rejudge import rejudge
 
     from .imports import load_all
+    from .sim.files import from_file
     from .sim.reports import write_reports
 
     if model is not None and workload is not None:
@@ -495,35 +509,27 @@ def report_again(
     def judged(text: str) -> "RunRecord":
         return rejudge(text, workload=workload, model=found, rules=cast("Rules", rules))
 
-    raise typer.Exit(VERDICT_CODES[write_reports(((file, _read(file, judged)) for file in files), out)])
+    raise typer.Exit(VERDICT_CODES[write_reports(((file, from_file(file, judged)) for file in files), out)])
 
 
 def _initial(model: str, text: str | None) -> dict[str, Any]:
     """Return `--initial` as an argument of the model. The values of `kv` are text, those of others may be JSON."""
     import json
 
+    from quorate.jepsen_like.linear.models import freeze
+
     if text is None:
         return {}
     if model == "kv":
         return {"initial": text}
     try:
-        return {"initial": json.loads(text)}
-    except ValueError:
+        value = json.loads(text)
+        freeze(value)
+    except json.JSONDecodeError:
         return {"initial": text}
-
-
-def _read(file: Path, parse: Callable[[str], T]) -> T:
-    from quorate.core.runtime.real import read_file
-    from quorate.jepsen_like.history import HistoryError
-
-    try:
-        return parse(read_file(file).decode("utf-8"))
-    except UnicodeDecodeError as error:
-        raise NoVerdict(f"{file} is not a UTF-8 text file ({error.reason} at byte {error.start})") from error
-    except HistoryError as error:
-        raise NoVerdict(f"{file}: {error}") from error
-    except OSError as error:
-        raise NoVerdict(f"cannot read {file}: {error.strerror}") from error
+    except (ValueError, RecursionError):
+        raise NoVerdict("--initial is nested too deeply, or has a number with too many digits") from None
+    return {"initial": value}
 
 
 def _document(file: Path, model: str, rules: str, result: "LinearResult") -> dict[str, Any]:
@@ -545,15 +551,15 @@ def _print(file: Path, rules: str, history: "History", result: "LinearResult") -
     from .output import console, print_rows
 
     verdict, out = result.verdict, console()
-    out.print(f"{file}: {verdict.outcome}", style="bold", markup=False, soft_wrap=True)
+    out.print(printable(f"{file}: {verdict.outcome}"), style="bold", soft_wrap=True)
     if not verdict.problems:
-        out.print(f"{verdict.summary}, rules {rules}", markup=False)
+        out.print(printable(f"{verdict.summary}, rules {rules}"))
     for problem in verdict.problems[len(result.windows) :]:  # those with a window are printed below
-        out.print(problem, markup=False)
+        out.print(printable(problem))
     for window in result.windows:
         out.print()
         key = "" if window.key is None else f"{window.key}: "
-        out.print(f"{key}{window.why}", style="bold", markup=False)
+        out.print(printable(f"{key}{window.why}"), style="bold")
         print_rows(
             ("entry", "process", "", "f", "value", ""), _rows(history, window), numbers=("entry", "process")
         )

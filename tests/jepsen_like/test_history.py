@@ -85,7 +85,7 @@ def test_a_history_that_was_written_down_reads_back_the_same(
         ("{", "not valid JSON"),
         ("[]", "not a history entry"),
         ('{"index":0,"time_ns":0,"process":0,"type":"done","f":"w"}', "not a history entry"),
-        ('{"index":0,"time_ns":0,"process":0,"type":"ok","f":"w","key":3}', "not a history entry"),
+        ('{"index":0,"time_ns":0,"process":0,"type":"ok","f":"w","key":[3]}', "not a history entry"),
         ('{"index":0,"time_ns":0,"process":0,"type":"ok","f":"w","colour":"red"}', "not a history entry"),
         ('{"index":1,"time_ns":0,"process":0,"type":"ok","f":"w"}', "expected index 0, found 1"),
     ],

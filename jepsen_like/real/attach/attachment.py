@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate.core import Address, ConfigError, NodeName
+from quorate.core.values.saved_text import read_saved
 
 NODE_HOOKS = ("pid", "kill", "stop", "start", "pause", "resume", "paused", "logs")
 LINK_HOOKS: Mapping[str, tuple[str, ...]] = {
@@ -33,6 +34,7 @@ NEEDS: Mapping[str, tuple[str, str]] = {
 """For each hook that injects a fault: the hook that undoes it, and the hook that observes its effect."""
 
 TIMEOUT_S = 90.0
+FILE_LIMIT_BYTES = 16 << 20
 
 _PLACEHOLDER = re.compile(r"(?<![${])\{([a-z][a-z_0-9]*)\}")
 _SHORT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
@@ -69,10 +71,12 @@ class Attachment:
 def read_attachment(path: Path) -> Attachment:
     """Read and check a file. Raises `ConfigError`."""
     try:
-        return _parse(path.resolve(), tomllib.loads(path.read_text(encoding="utf-8")))
+        text = read_saved(path, str(path), FILE_LIMIT_BYTES)
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    except (ConfigError, ValueError) as error:
+    try:
+        return _parse(path.resolve(), tomllib.loads(text))
+    except (ConfigError, ValueError, RecursionError) as error:
         raise ConfigError(f"{path}: {error}") from error
 
 

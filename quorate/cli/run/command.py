@@ -1,7 +1,6 @@
 """Implements `quorate jepsen run`: runs one spec on real processes, shows its progress, and writes its files."""
 
 import asyncio
-import json
 import signal
 import sys
 from math import inf
@@ -11,7 +10,8 @@ from rich.console import Console
 from rich.live import Live
 
 from quorate.cli.failures import INTERRUPTED
-from quorate.cli.output import print_json, save_file
+from quorate.cli.json_text import json_text
+from quorate.cli.output import print_json, save_file, say
 from quorate.cli.sim.command import VERDICT_CODES
 from quorate.cli.sim.output import LINE_S, people_console
 from quorate.core import RealClock, sleep
@@ -51,7 +51,7 @@ def _publish(
     if report is not None:
         save_file(report / "history.jsonl", kept(record))
         save_file(report / "index.html", render(record))
-        save_file(report / "results.json", json.dumps(document(summary), indent=1) + "\n")
+        save_file(report / "results.json", json_text(document(summary), 1) + "\n")
         for node, text in record.logs.items():
             save_file(report / f"{node}.log", text)
     if junit_file is not None:
@@ -118,4 +118,4 @@ async def _show(run: RealRun, people: Console) -> None:
                 await sleep(clock, PICTURE_S)
     while True:
         await sleep(clock, LINE_S)
-        print(progress.line(), file=sys.stderr, flush=True)
+        say(progress.line(), err=True)

@@ -7,6 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from quorate.cli.sim.output import COLOURS, indented, print_failure
+from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.real.machine import Machine
 from quorate.jepsen_like.real.runner import RealRun
 from quorate.jepsen_like.record import RunRecord
@@ -75,7 +76,7 @@ class Progress:
             *(one.problems[0] for one in run.so_far if one.outcome == "invalid"),
         ]
         if problems:
-            return Text.assemble("so far: ", ("invalid", COLOURS["invalid"]), f": {problems[0]}")
+            return Text.assemble("so far: ", ("invalid", COLOURS["invalid"]), f": {printable(problems[0])}")
         return Text.assemble("so far: ", ("nothing wrong found", COLOURS["valid"]))
 
 
@@ -120,7 +121,9 @@ def print_result(people: Console, record: RunRecord, summary: RunSummary, report
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for verdict in record.verdicts:
-        table.add_row(verdict.checker, Text(verdict.outcome, COLOURS[verdict.outcome]), Text(verdict.summary))
+        table.add_row(
+            verdict.checker, Text(verdict.outcome, COLOURS[verdict.outcome]), Text(printable(verdict.summary))
+        )
     people.print(table)
     people.print()
     if record.faults:

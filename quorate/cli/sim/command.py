@@ -3,7 +3,6 @@
 `quorate.jepsen_like.runs` does the runs and returns the verdicts. The exit code is that of the worst run.
 """
 
-import json
 import os
 import shlex
 import sys
@@ -17,9 +16,10 @@ from rich.text import Text
 
 from quorate.cli.failures import INTERRUPTED
 from quorate.cli.imports import search_here
+from quorate.cli.json_text import json_text
 from quorate.cli.output import print_json, save_file
 from quorate.core import ConfigError, RealClock
-from quorate.core.runtime.real import read_file
+from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import describe
 from quorate.jepsen_like.record import RunRecord
@@ -31,6 +31,7 @@ from quorate.jepsen_like.runs.results import Keep, Result, Which
 from quorate.jepsen_like.runs.shrink import ShrinkStep, Shrunk, in_words, shrink_run
 from quorate.jepsen_like.runs.spec import RunSpec
 
+from .files import from_file
 from .output import FAILURES_SHOWN, Progressing, indented, people_console, print_failure, print_sum
 
 REPORTS_FOR_ALL = 10  # up to this number of seeds, valid ones get a page too
@@ -80,12 +81,14 @@ def default_jobs() -> int:
 def read_plan(path: Path) -> RunSpec:
     """Read a saved run. Its workload may be in the current directory. Raises `ConfigError`."""
     search_here()
-    try:
-        return RunSpec.parse(read_file(path).decode("utf-8"))
-    except (UnicodeDecodeError, ConfigError) as error:
-        raise ConfigError(f"{path}: {error}") from error
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+
+    def parsed(text: str) -> RunSpec:
+        try:
+            return RunSpec.parse(text)
+        except ConfigError as error:
+            raise ConfigError(f"{path}: {error}") from error
+
+    return from_file(path, parsed)
 
 
 def simulate(options: SimOptions) -> int:
@@ -182,7 +185,7 @@ class _Campaign:
             self._failures += 1
             report = str(options.report / self.links[seed]) if options.report and seed in self.links else None
             brief = self._failures > FAILURES_SHOWN
-            history = None if brief else History.parse(result.history.splitlines())
+            history = None if brief else History.from_json(result.history)
             print_failure(self.people, result.summary, history, report, brief=brief)
         if options.hashes:
             self._tell_hashes()
@@ -222,7 +225,7 @@ class _Campaign:
 
     def save_results(self, found: dict[str, Any]) -> None:
         if self.options.report is not None:
-            text = json.dumps(found, indent=1, default=repr)
+            text = json_text(found, 1)
             save_file(self.options.report / "results.json", text + "\n")
 
     def tell_files(self) -> None:
@@ -231,7 +234,7 @@ class _Campaign:
         files = [("report", index), ("junit", options.junit), ("trace", options.trace)]
         for what, path in [*files, *(("smaller", path) for path in self.smaller)]:
             if path is not None:
-                self.people.print(Text(f"{what}: {path}"), soft_wrap=True)
+                self.people.print(Text(printable(f"{what}: {path}")), soft_wrap=True)
 
     def document(self, took_s: float, *, interrupted: bool) -> dict[str, Any]:
         """Return all results as a JSON document."""
@@ -305,13 +308,13 @@ class _Campaign:
             + Text(_size(small.spec), style="bold")
             + Text(f" now{rest}")
         )
-        people.print(indented(Text(f"{small.checker}: {(why.problems or (why.summary,))[0]}")))
+        people.print(indented(Text(printable(f"{small.checker}: {(why.problems or (why.summary,))[0]}"))))
         people.print(
             indented(Text(f"what remains, with times counted from {WARM_UP_S:g} s after the start:"))
         )
         lines = [*describe(small.spec.plan or ()).splitlines(), *in_words(small.spec)]
         for line in lines:
-            people.print(indented(Text(line)))
+            people.print(indented(Text(printable(line))))
         people.print(Text.assemble("  replay: ", (self._replay(path), "bold")), soft_wrap=True)
 
     def _save_smaller(self, spec: RunSpec) -> Path:

@@ -11,8 +11,9 @@ from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedCo
 from rich.table import Table
 from rich.text import Text
 
-from quorate.cli.output import console
+from quorate.cli.output import PlainConsole, console
 from quorate.core import Clock
+from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.report import RunSummary
@@ -33,7 +34,7 @@ class Progressing:
     """Shows the progress as a bar in a terminal, or as a line on stderr every `LINE_S` seconds. A context manager."""
 
     def __init__(self, people: Console, total: int, clock: Clock, *, silent: bool = False) -> None:
-        on = people if people.is_terminal else Console(stderr=True, highlight=False)
+        on = people if people.is_terminal else PlainConsole(stderr=True)
         self._people = people
         self._total = total
         self._clock = clock
@@ -87,8 +88,8 @@ class Progressing:
 def people_console(*, json: bool, to_stderr: bool) -> Console:
     """Return the console for text: stdout, or stderr if programs read stdout, or a silent one with `json`."""
     if json:
-        return Console(quiet=True)
-    return Console(stderr=True, highlight=False, soft_wrap=True) if to_stderr else console()
+        return PlainConsole(quiet=True)
+    return PlainConsole(stderr=True, soft_wrap=True) if to_stderr else console()
 
 
 def print_failure(
@@ -98,7 +99,7 @@ def print_failure(
     head = Text(f"seed {run.seed}: ")
     head.append(run.outcome, style=COLOURS[run.outcome])
     if brief:
-        head.append(f"  {run.reason}")
+        head.append(f"  {printable(run.reason)}")
         people.print(head)
         return
     people.print()
@@ -118,13 +119,13 @@ def print_failure(
 def _print_verdict(people: Console, verdict: Verdict) -> None:
     problems = verdict.problems or (verdict.summary,)
     for problem in problems[:PROBLEMS_SHOWN]:
-        people.print(indented(Text(f"{verdict.checker}: {problem}")))
+        people.print(indented(Text(f"{verdict.checker}: {printable(problem)}")))
     if len(problems) > PROBLEMS_SHOWN:
         people.print(indented(Text(f"{verdict.checker}: and {len(problems) - PROBLEMS_SHOWN} more")))
 
 
 def _print_window(people: Console, history: History, window: Window) -> None:
-    key = "" if window.key is None else f" of {window.key}"
+    key = "" if window.key is None else f" of {printable(window.key)}"
     people.print(indented(Text(f"the window{key}:")))
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in ("", "entry", "time, s", "process", "", "f", "value"):
@@ -145,7 +146,7 @@ def _print_window(people: Console, history: History, window: Window) -> None:
             op.f,
             _brief(op.value),
         )
-        table.add_row(*(Text(str(cell)) for cell in cells), style="bold" if culprit else "")
+        table.add_row(*(Text(printable(cell)) for cell in cells), style="bold" if culprit else "")
     people.print(indented(table))
 
 
@@ -200,7 +201,7 @@ def print_sum(people: Console, tally: Tally, took_s: float) -> None:
     if tally.goals:
         goals = tally.goals.verdict()
         for line in goals.problems or (goals.summary,):
-            people.print(Text(f"goals: {line}", style=COLOURS[goals.outcome]), soft_wrap=True)
+            people.print(Text(f"goals: {printable(line)}", style=COLOURS[goals.outcome]), soft_wrap=True)
     verdict = Text(tally.outcome, style=COLOURS[tally.outcome])
     verdict.append(
         f": {count(tally.runs, 'seed')}: {', '.join(f'{tally.outcomes[name]:,} {name}' for name in COLOURS)}",  # type: ignore[index]
@@ -230,7 +231,7 @@ def _print_rows(
     for place, column in enumerate(columns):
         table.add_column(column, justify="right" if place in numbers else "left", no_wrap=True)
     for row in rows:
-        table.add_row(*(Text(cell) for cell in row))
+        table.add_row(*(Text(printable(cell)) for cell in row))
     people.print(table)
 
 

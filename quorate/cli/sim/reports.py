@@ -6,10 +6,10 @@ from pathlib import Path
 from rich.text import Text
 
 from quorate.cli.output import console, save_file
+from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.goals import Goals
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import RunSummary, index_page, render, summarise
-from quorate.jepsen_like.report.text import plain
 from quorate.jepsen_like.verdict import Outcome
 
 from .output import COLOURS
@@ -31,16 +31,18 @@ def write_reports(records: Iterable[tuple[Path, RunRecord]], out: Path) -> Outco
             name = f"{file.stem}-{number}.html"
         run = pages[name] = summarise(record)
         save_file(out / name, render(record))
-        people.print(Text.assemble(f"{file}: ", (run.outcome, COLOURS[run.outcome])), soft_wrap=True)
+        people.print(
+            Text.assemble(f"{printable(file)}: ", (run.outcome, COLOURS[run.outcome])), soft_wrap=True
+        )
         carried = f"carried over from the run: {', '.join(record.carried)}" if record.carried else ""
         for line in (run.reason, carried, f"report: {out / name}"):
             if line:
-                people.print(Text(f"  {plain(line)}"), soft_wrap=True)
+                people.print(Text(f"  {printable(line)}"), soft_wrap=True)
     missed = [verdict for each in goals.values() for verdict in each.missed()]
     for verdict in missed:
         people.print(Text.assemble("goals: ", (verdict.outcome, COLOURS[verdict.outcome])))
         for problem in verdict.problems:
-            people.print(Text(f"  {plain(problem)}"), soft_wrap=True)
+            people.print(Text(f"  {printable(problem)}"), soft_wrap=True)
     if len(pages) > 1 or missed:
         save_file(out / "index.html", index_page(list(pages.values()), list(pages), missed))
         people.print(Text(f"index: {out / 'index.html'}"), soft_wrap=True)

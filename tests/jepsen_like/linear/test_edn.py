@@ -50,6 +50,17 @@ def values(text: str) -> list[object]:
         ("[#a #b 1]", [1]),
         ("[1 ; two ]\n 3]", [1, 3]),
         ("[:a:b]", [Keyword("a:b")]),
+        (":503", Keyword("503")),
+        (":n1@10.0.0.1", Keyword("n1@10.0.0.1")),
+        ("größe", Symbol("größe")),
+        ("-1/2", Symbol("-1/2")),
+        ("[##Inf ##-Inf ##NaN]", ["##Inf", "##-Inf", "##NaN"]),
+        ('#object[java.lang.Object 0x1b2c3d "an object"]', ["java.lang.Object", 0x1B2C3D, "an object"]),
+        ('#:a{:b 1, :c/d 2, :_/e 3, "f" 4}', {"a/b": 1, "c/d": 2, "e": 3, "f": 4}),
+        (r'#"\d\""', Symbol(r'#"\d\""')),
+        ("#'jepsen.core/run!", Symbol("#'jepsen.core/run!")),
+        ("#<Atom@1f: 3>", Symbol("#<Atom@1f: 3>")),
+        ("# a comment\n// another\n1", 1),
     ],
 )
 def test_each_form_is_read(text: str, value: object) -> None:

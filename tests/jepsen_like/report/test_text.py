@@ -6,17 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.jepsen_like.report.text import brief, count, duration, embedded, escape, figure, plain, seconds
+from quorate.core.runtime.escapes import printable_lines
+from quorate.jepsen_like.report.text import brief, count, duration, embedded, escape, figure, seconds
 
 ANY_TEXT = st.text(st.characters())  # including surrogates
 
 
 @given(ANY_TEXT)
 def test_a_plain_text_can_be_seen_and_stored(text: str) -> None:
-    shown = plain(text)
+    shown = printable_lines(text)
     assert shown.encode("utf-8").decode("utf-8") == shown
     assert all(char.isprintable() or char == "\n" for char in shown)
-    assert plain(shown) == shown
+    assert printable_lines(shown) == shown
 
 
 @given(ANY_TEXT)
