@@ -23,6 +23,7 @@ REAL_RUNTIME = {
     "core/discovery/file.py",
     "core/discovery/kubernetes.py",
     "core/discovery/multicast.py",
+    "quorate/shared_metrics.py",  # its files are for the other processes of a web server
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",
     "consensus/engines/sql/postgres_connector.py",
