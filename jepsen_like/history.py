@@ -346,4 +346,6 @@ def _field(
 
 
 def _shown(value: object) -> str:
-    return {list: "an array", dict: "an object"}.get(type(value)) or json.dumps(value)[:40]
+    if isinstance(value, list | dict):
+        return "an array" if isinstance(value, list) else "an object"
+    return json.dumps(value)[:40]
