@@ -38,4 +38,4 @@ def plain_job(status: JobStatus) -> dict[str, object]:
     name = status.singleton if isinstance(status.singleton, str) else repr(status.singleton)
     times = {key: value.isoformat() for key, value in values.items() if isinstance(value, datetime)}
     names = {"singleton": name, "listed": text_of_name(status.singleton)}
-    return values | times | names | {"failed": status.failed, "late": status.late}
+    return {**values, **times, **names, "failed": status.failed, "late": status.late}
