@@ -2,23 +2,29 @@
 
 1. The node renames the replicas in its own directory (`consensus/engines/raft/renaming.py`), and marks it as moving.
 2. When the store is available, the node renames the nodes in the histories of singletons, which say where states are
-   parked. It takes no singletons until then, because they would start without those states.
+   parked, and in their pins. It takes no singletons until then, because they would start without those states.
 3. It removes the mark. From then on, `moved` has no effect on it, so other nodes may take the old names.
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 
-from quorate.consensus import DataDir, DiskFailed, Put, Store, StoreError, StoreStopped, unchanged
+from quorate.consensus import DataDir, DiskFailed, KeyValue, Put, Store, StoreError, StoreStopped, unchanged
 from quorate.consensus.engines.raft.renaming import rename_replicas
-from quorate.core import Clock, Codec, ConfigError, NodeName, sleep
-from quorate.registry.records.keys import HISTORIES
-from quorate.registry.records.singleton_records import decode_history, encode_history
+from quorate.core import Clock, Codec, ConfigError, DecodeError, NodeName, sleep
+from quorate.registry.records.keys import HISTORIES, WANTS
+from quorate.registry.records.singleton_records import (
+    decode_history,
+    decode_spec,
+    encode_history,
+    encode_spec,
+)
 
 log = logging.getLogger("quorate.node")
 
-PAGE = 100  # histories in one transaction
+PAGE = 100  # records in one transaction
 RETRY_S = 0.2
 
 
@@ -55,28 +61,48 @@ async def finish_move(
     data_dir: DataDir, moved: Mapping[str, str], store: Store, codec: Codec, clock: Clock
 ) -> None:
     """Steps 2 and 3. Waits for a majority. Raises `DiskFailed`, `StoreStopped`, `DecodeError`, `OSError`."""
-    after: bytes | None = b""
-    while after is not None:
-        try:
-            after = await _rename_page(store, codec, moved, after)
-        except (DiskFailed, StoreStopped):
-            raise
-        except StoreError:
-            await sleep(clock, RETRY_S)
+    for prefix, rename in ((HISTORIES, _renamed_history), (WANTS, _renamed_pin)):
+        after: bytes | None = b""
+        while after is not None:
+            try:
+                after = await _rename_page(store, prefix, partial(rename, codec, moved), after)
+            except (DiskFailed, StoreStopped):
+                raise
+            except StoreError:
+                await sleep(clock, RETRY_S)
     await data_dir.end_move()
 
 
-async def _rename_page(store: Store, codec: Codec, moved: Mapping[str, str], after: bytes) -> bytes | None:
-    """Rename the nodes in the next histories. Returns the key after which to continue; None at the end."""
-    items = await store.page(HISTORIES, after, PAGE)
+async def _rename_page(
+    store: Store, prefix: bytes, renamed: Callable[[KeyValue], bytes | None], after: bytes
+) -> bytes | None:
+    """Rename the nodes in the next records. Returns the key after which to continue; None at the end."""
+    items = await store.page(prefix, after, PAGE)
     compares, puts = [], []
     for item in items:
-        old = decode_history(codec, item)
-        missing = tuple(replace(one, node=moved.get(one.node, one.node)) for one in old.missing)
-        new = replace(old, node=old.node and moved.get(old.node, old.node), missing=missing)
-        if new != old:
+        if (value := renamed(item)) is not None:
             compares.append(unchanged(item.key, item.mod_revision))
-            puts.append(Put(item.key, encode_history(codec, new)))
+            puts.append(Put(item.key, value))
     if puts and not (await store.txn(compares, puts)).succeeded:
         return after  # another node was faster
     return items[-1].key if items else None
+
+
+def _renamed_history(codec: Codec, moved: Mapping[str, str], item: KeyValue) -> bytes | None:
+    """The new value of the record; None if it has no old name."""
+    old = decode_history(codec, item)
+    missing = tuple(replace(one, node=moved.get(one.node, one.node)) for one in old.missing)
+    new = replace(old, node=old.node and moved.get(old.node, old.node), missing=missing)
+    return None if new == old else encode_history(codec, new)
+
+
+def _renamed_pin(codec: Codec, moved: Mapping[str, str], item: KeyValue) -> bytes | None:
+    """The new value of the record; None if it is not pinned to an old name."""
+    try:
+        spec = decode_spec(codec, item)
+    except DecodeError:  # its key may have a type of the application that this node lacks
+        log.warning("%r cannot be read here. If that singleton is pinned, repeat `quorate move`", item.key)
+        return None
+    if spec.pin is None or spec.pin not in moved:
+        return None
+    return encode_spec(codec, replace(spec, pin=moved[spec.pin]))

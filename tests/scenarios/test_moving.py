@@ -135,6 +135,24 @@ def test_a_singleton_begins_with_the_state_that_was_parked_under_an_old_name(cou
     simulate(main)
 
 
+def test_a_pin_follows_its_node():
+    async def pin(node, name):
+        await node.singletons.move(NOTES, name)
+
+    async def main():
+        async with world() as sim:
+            await start(sim, OLD, OLD)
+            await at(sim, "a", append, LARGE)
+            await at(sim, "a", pin, sim.full("c"))
+            for name in reversed(OLD):
+                await sim.stop(name, drain_s=2)
+            await start(sim, NEW, NEW, moved=carry(sim))
+            assert await at(sim, "x", append, 0) == LARGE
+            assert sim.node("x").singletons.status_of(NOTES).pin == sim.full("z")
+
+    simulate(main)
+
+
 def test_the_option_has_no_effect_later_even_if_an_old_name_votes_again():
     async def main():
         async with world() as sim:
