@@ -95,7 +95,7 @@ def _in_state_of(app: Any, node: Node) -> Iterator[None]:
     try:
         yield
     finally:
-        if free:
+        if free and getattr(state, "node", None) is node:  # the application may have deleted or replaced it
             del state.node
 
 
