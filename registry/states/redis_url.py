@@ -39,13 +39,17 @@ pool_timeout read_timeout write_timeout
 """
 
 
+class BadRedisUrl(ConfigError, ValueError):
+    """Also a `ValueError`, which redis-py raises for a bad URL."""
+
+
 def is_redis_url(text: str) -> bool:
     scheme, found, _ = text.partition("://")
     return bool(found) and scheme.lower() in _SCHEMES
 
 
 def client_url(text: str, attempt: Callable[[str], object]) -> str:
-    """Raises `ConfigError`. `attempt(url)` raises if the installed client cannot use a URL. It must not connect."""
+    """Raises `BadRedisUrl`. `attempt(url)` raises if the installed client cannot use a URL. It must not connect."""
     parts = _split(text)
     given = _parameters(parts)
     scheme = _take_tls(_SCHEMES[parts.scheme], given)
@@ -55,7 +59,7 @@ def client_url(text: str, attempt: Callable[[str], object]) -> str:
             attempt(base if name is None else f"{base}?{urlencode({name: given[name]})}")
         except Exception:  # noqa: BLE001 -- its text may have the value
             problem = f"the parameter {name} of the Redis URL has an invalid value, or redis-py does not take it here"
-            raise ConfigError(_MALFORMED if name is None else problem) from None
+            raise BadRedisUrl(_MALFORMED if name is None else problem) from None
     if scheme != "unix" and "db" not in given and not re.fullmatch(r"[/0-9]*", parts.path):
         log.warning(
             "the path of the Redis URL is not the number of a database, so the states are in database 0"
@@ -68,7 +72,7 @@ def _split(text: str) -> SplitResult:
         parts = urlsplit(text)
         host, port = parts.hostname or "", parts.port
     except ValueError:
-        raise ConfigError(_MALFORMED) from None
+        raise BadRedisUrl(_MALFORMED) from None
     if _SCHEMES.get(parts.scheme) == "unix":
         valid = (
             bool(parts.path) and host in ("", "localhost") and not parts.netloc.rpartition("@")[2].count(":")
@@ -78,7 +82,7 @@ def _split(text: str) -> SplitResult:
             parts.scheme in _SCHEMES and port != 0 and not re.search(r"[,\s]", host) and "@" not in parts.path
         )
     if not valid or "@" in parts.fragment:
-        raise ConfigError(_MALFORMED)
+        raise BadRedisUrl(_MALFORMED)
     return parts
 
 
@@ -91,8 +95,8 @@ def _parameters(parts: SplitResult) -> dict[str, str]:
             continue
         if name != "ssl" and name not in _FOR_CLIENT.split():
             if "@" in parts.query or not name.isidentifier():  # the name may be a piece of the password
-                raise ConfigError(_MALFORMED)
-            raise ConfigError(f"the parameter {written} of the Redis URL is not supported. Remove it")
+                raise BadRedisUrl(_MALFORMED)
+            raise BadRedisUrl(f"the parameter {written} of the Redis URL is not supported. Remove it")
         given.setdefault(name, value)
     return given
 
@@ -102,18 +106,18 @@ def _take_tls(scheme: str, given: dict[str, str]) -> str:
     if "ssl" in given:
         wanted = _FLAGS.get(given.pop("ssl").lower())
         if wanted is None or scheme == ("unix" if wanted else "rediss"):
-            raise ConfigError("ssl in the Redis URL must be true or false, and agree with the scheme")
+            raise BadRedisUrl("ssl in the Redis URL must be true or false, and agree with the scheme")
         scheme = "rediss" if wanted else scheme
     for name, value in given.items():
         if name.startswith("ssl_") and scheme != "rediss":
-            raise ConfigError(
+            raise BadRedisUrl(
                 f"{name} in the Redis URL needs TLS: begin the URL with rediss://, or remove it"
             )
         if name in _FILES and not os.access(value.replace("\0", ""), os.R_OK):
-            raise ConfigError(f"the file of {name} in the Redis URL cannot be read")
+            raise BadRedisUrl(f"the file of {name} in the Redis URL cannot be read")
     if "ssl_cert_reqs" in given:
         word = given["ssl_cert_reqs"].lower().removeprefix("ssl.").removeprefix("cert_")  # as Celery has it
         given["ssl_cert_reqs"] = _CERT_REQS.get(word, word)
         if given["ssl_cert_reqs"] not in _CERT_REQS.values():
-            raise ConfigError("ssl_cert_reqs in the Redis URL must be one of none, optional, required")
+            raise BadRedisUrl("ssl_cert_reqs in the Redis URL must be one of none, optional, required")
     return scheme

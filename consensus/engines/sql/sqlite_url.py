@@ -3,7 +3,7 @@
 import os
 import re
 from pathlib import Path
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote
 
 from quorate.core import ConfigError
 
@@ -20,7 +20,9 @@ def sqlite_path(url: str) -> Path | None:
     driver, text, query = found[1], found[2].strip(), found[3]
     if driver or text.startswith(("//", "/./", "/../", "/~/")):  # only SQLAlchemy's rule explains these
         text = text.removeprefix("/")
-    if text.strip("/") in ("", ":memory:") or text.startswith("file:") or "\0" in text:
+    if text.startswith("file:"):
+        text = _path_of_uri(text)
+    if text.strip("/") in ("", ":memory:") or "\0" in text:
         raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLES}")
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in _IGNORED and (name, value) != ("mode", "rwc"):
@@ -34,3 +36,12 @@ def sqlite_path(url: str) -> Path | None:
             f"path. For a file in the working directory, write sqlite://{path.name}"
         )
     return path
+
+
+def _path_of_uri(uri: str) -> str:
+    """The path in a URI of SQLite (https://sqlite.org/uri.html) without a query; "" if it is on another host."""
+    path = uri.removeprefix("file:").partition("#")[0]
+    if path.startswith("//"):
+        host, slash, rest = path[2:].partition("/")
+        path = slash + rest if host in ("", "localhost") else ""
+    return unquote(path)

@@ -14,6 +14,7 @@ from quorate import ConfigError, Fence
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
 from quorate.registry import state_store
+from quorate.registry.states.redis import RedisStates
 from quorate.registry.states.redis_url import client_url
 from quorate.registry.states.sqlite import SCHEMA, SqliteFile, SqliteStates
 from tests import servers
@@ -57,6 +58,10 @@ def here(tmp_path, monkeypatch):
         "sqlite+aiosqlite:///{here}/s.db",
         "sqlite:///{here}/s.db",
         "sqlite://{here}/s.db",
+        "sqlite://file:{here}/s.db?cache=shared",
+        "sqlite://file://{here}/s.db",
+        "sqlite://file://localhost{here}/s%2Edb",
+        "sqlite://file:s.db",
     ],
 )
 def test_both_stores_find_the_file_that_was_meant(url, here):
@@ -155,6 +160,13 @@ def test_a_bad_parameter_of_redis_is_named_without_its_value(rest):
     with pytest.raises(ConfigError, match=rest.partition("?")[2].partition("=")[0]) as raised:
         state_store(url)
     assert "secret" not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("url", ["http://db", "redis://db:port", "redis://db?db=x", "rediss://db?ssl=false"])
+def test_a_bad_redis_url_is_also_a_value_error(url):
+    with pytest.raises(ValueError, match="Redis URL") as raised:
+        RedisStates(url)
+    assert isinstance(raised.value, ConfigError)
 
 
 @given(st.text("/?@#:%[]&1", max_size=4), st.sampled_from(["", "=", "=1", "/", "?", "@", "#"]))
