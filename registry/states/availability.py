@@ -1,7 +1,7 @@
 """Whether a node can use its database of states, for its readiness.
 
-Only probes decide, because the failure of one owner may be its own, such as a locked row. The first probe, and each after
-any failure, also writes. Otherwise a node only reads one record in `IDLE_S`.
+Only probes and refusals of the whole node decide, because the failure of one owner may be its own, such as a locked row.
+The first probe, and each after any failure, also writes. Otherwise a node only reads one record in `IDLE_S`.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ log = logging.getLogger("quorate.registry")
 IDLE_S = 30.0
 RETRY_S = 2.0  # between two probes, at least
 FAILURES = 3  # of probes in a row, after which a database that has worked counts as unusable
-FIRST_REPLY_S = 1.0  # for which a new node is ready although its first probe has not ended
+FIRST_REPLY_S = 1.0  # for which `Node.ready` waits for the first probe
 
 
 class Availability:
@@ -31,29 +31,33 @@ class Availability:
         self._clock = clock
         self._name = f"the state store ({tenancy.database.name})"
         self._doubted = asyncio.Event()
-        self._unanswered_since: float | None = None  # until the first probe has ended
+        self._probed = asyncio.Event()  # the first probe has ended
         self._failures_left = 1  # a database that has never worked gets no patience
         self._why = ""
 
     def why_not(self) -> str:
         """Why the database cannot be used, or ""."""
-        since = self._unanswered_since
-        if since is not None and self._clock.monotonic() - since > FIRST_REPLY_S:
+        if not self._probed.is_set():
             return f"{self._name} has not replied yet"
-        return self._why
+        return self._why or self._tenancy.standing_refusal()
+
+    async def first_probe(self) -> None:
+        """Wait until the first probe has ended, for at most `FIRST_REPLY_S`."""
+        with suppress(TimeoutError):
+            async with timeout(self._clock, FIRST_REPLY_S):
+                await self._probed.wait()
 
     def doubt(self) -> None:
         """An owner's request has failed."""
         self._doubted.set()
 
     async def run(self) -> None:
-        self._unanswered_since = self._clock.monotonic()
         self.doubt()
         while True:
             write = self._doubted.is_set()
             self._doubted.clear()
             await self._probe(write=write)
-            self._unanswered_since = None
+            self._probed.set()
             await sleep(self._clock, RETRY_S)
             with suppress(TimeoutError):
                 async with timeout(self._clock, IDLE_S - RETRY_S):

@@ -66,6 +66,7 @@ class Tenancy:
         self._begun = 0  # checks
         self._verdict = (0, "")  # the number of the last check that has ended, and its refusal
         self._unchecked: bytes | None = None  # the owner of a check that has not ended, or has raised
+        self._refused: bytes | None = None  # the owner of the last check, if that was a refusal
         self._taken: Fence | None = None  # the record that this node has written
         self._beats = count(1, 2)
 
@@ -82,12 +83,16 @@ class Tenancy:
                 self._begun += 1
                 self._unchecked = owner
                 refusal = await self._check(owner)
-                self._unchecked = None
+                self._unchecked, self._refused = None, owner if refusal else None
                 if refusal and refusal != self._verdict[1]:
                     log.error("%s", refusal)
                 self._verdict = (self._begun, refusal)
             if self._verdict[1]:
                 raise StateUnavailable(self._verdict[1])
+
+    def standing_refusal(self) -> str:
+        """Why the last check refused this node, unless its cluster has become the tenant since; or ""."""
+        return "" if self._refused is None else self._verdict[1]
 
     async def is_visitor(self) -> bool:
         """Whether this is a single node, and the database may be that of a cluster which has written no record."""
@@ -99,18 +104,21 @@ class Tenancy:
     async def probe(self, *, write: bool) -> None:
         """Read the record. With `write`, also store it again if it is this cluster's, which changes nothing.
 
-        Raises `StateUnavailable` if it is that of another lasting cluster, and what the stores raise.
+        Raises `StateUnavailable` if it is that of another lasting cluster or a refusal still holds, and what the stores raise.
         """
         async with self._lock:
             last = await self.database.fence(TENANT)
             if last is not None and last.ownership == await self._cluster_id():
+                self._refused = None
                 if write:
                     with suppress(StaleFence):
                         await self.database.save(TENANT, b"", last, {})
                 return
         if last is not None and last.write == LASTING:
             raise StateUnavailable(self._refusal())
-        if self._unchecked is not None:  # perhaps the record could not be written
+        if self._refused is not None:
+            await self.require(self._refused)
+        elif self._unchecked is not None:  # perhaps the record could not be written
             with suppress(StateUnavailable):
                 await self.require(self._unchecked)
 
@@ -154,7 +162,7 @@ class Tenancy:
         await self.database.save(TENANT, b"", record, {})
         if not self._lasting and self._taken is None:
             self._task(self._keep_beating())
-        self._taken = record
+        self._taken, self._refused = record, None
 
     async def _has_own_states(self) -> bool:
         """Whether the database knows owners that this cluster has stored there."""
