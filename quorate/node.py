@@ -401,6 +401,8 @@ class Node(ProcessNode):
         `TLSMismatch` as soon as that is the problem with all other nodes in `voters` and `cluster`. If the node fails
         meanwhile, raises the error that `failed` returns. Raises `DatabaseProblem`, a `StoreError`, as soon as waiting
         for a database cannot help, as with a wrong password.
+
+        With a database in `states`, it then waits up to a second for its first reply, which `health` needs.
         """
         try:
             async with timeout(self.runtime.clock, timeout_s):
@@ -413,6 +415,8 @@ class Node(ProcessNode):
             raise NoQuorum(
                 f"{self.name} is not ready after {timeout_s:g} s: {self._why_not_ready()}"
             ) from None
+        if self._started and self._singletons is not None:
+            await self._singletons.states_probed()
 
     def _why_never_ready(self) -> Exception | None:
         problems = {} if self._layer is None else self._layer.problems()

@@ -334,6 +334,11 @@ class Singletons:
         """The nodes with a live session, as this node last knew."""
         return sorted(self._directory.members.values(), key=lambda member: member.node)
 
+    async def states_probed(self) -> None:
+        """Wait briefly until `why_no_states` has a first result. See `Node.ready`."""
+        if (availability := self._parts.host.site.stores.availability) is not None:
+            await availability.first_probe()
+
     def why_no_states(self) -> str:
         """Why this node cannot use the database of its states, or "". See `Node.health`."""
         availability = self._parts.host.site.stores.availability
