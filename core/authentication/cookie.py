@@ -11,7 +11,8 @@ be readable by its group, as Kubernetes mounts secrets that way.
 
 A file, a variable and an argument are read in the same way, since one is often filled from another. The text may be in
 UTF-16. White space, a byte order mark, quotes, `QUORATE_COOKIE=` and lines that begin with `#` are ignored. A text of a
-single line is always the cookie, whatever it begins with.
+single line is the cookie, whatever it begins with. In an env file, which is a text with `QUORATE_COOKIE=` in it, even in a
+comment, only the assignments of the two variables count.
 
 Nodes of earlier versions take a line as it is written, with its mark and quotes. A handshake has room for two keys. So a
 single cookie is also valid as it is written, and two cookies are valid only as they are written.
@@ -42,7 +43,13 @@ from quorate.core.runtime.real import (
     has_trusted_owner,
 )
 from quorate.core.values.address import is_loopback
-from quorate.core.values.saved_text import decode_saved, encoding_of, read_limited, setting
+from quorate.core.values.saved_text import (
+    decode_saved,
+    encoding_of,
+    read_limited,
+    require_one_encoding,
+    setting,
+)
 
 log = logging.getLogger("quorate.links")
 
@@ -57,6 +64,7 @@ _FILE_LIMIT_BYTES = 64 * 1024  # with comments
 _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
 _ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL)  # a line of an env file
 _VARIABLES = (COOKIE_VARIABLE.encode(), SECOND_VARIABLE.encode())
+_MENTION = re.compile(rb"\b(?:%b|%b)\s*=" % _VARIABLES)
 _OTHERS = 0o077  # the permissions of the group and of other users
 _GROUP_READS = 0o040
 # 4 MiB and about 10 ms, once per process. More would stall the event loop, and slow every command. Part of the protocol.
@@ -235,11 +243,15 @@ def _parse(texts: Sequence[str | bytes], what: str) -> _Cookies:
 def _cookies_in(text: bytes, what: str) -> Sequence[_Line]:
     if isinstance(text, _Cookies):
         return text.lines
+    try:
+        require_one_encoding(text, what)
+    except ConfigError as error:
+        raise CookieError(str(error)) from None
     if encoding_of(text) != "utf-8":
         return _wide_cookies_in(text, what)
     written = {_unmarked(line): line for line in _lines_of(text)}
     bare = [line for line in map(_unmarked, _lines_of(text)) if line]
-    kept = _without_other_variables(_without_comments(bare, what))
+    kept = _assignments(bare, what) if _is_env_file(bare) else _without_comments(bare, what)
     lines = [_Line(cookie, written[line]) for line in kept if (cookie := _unwrapped(line))]
     if any(re.search(rb"\s#\s|^\$[({]", line.cookie) for line in lines):
         log.warning(
@@ -300,12 +312,19 @@ def _unwrapped(line: bytes) -> bytes:
     return setting(line.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
 
 
-def _without_other_variables(lines: list[bytes]) -> list[bytes]:
-    """If the text is an env file with a cookie, drop its other settings. They are no secrets."""
-    names = [found[1] if (found := _ASSIGNMENT.fullmatch(line)) else None for line in lines]
-    if not any(name in _VARIABLES for name in names):
-        return lines
-    return [line for line, name in zip(lines, names, strict=True) if name is None or name in _VARIABLES]
+def _is_env_file(lines: list[bytes]) -> bool:
+    return any(map(_MENTION.search, lines)) and (len(lines) > 1 or lines[0].startswith(b"#"))
+
+
+def _assignments(lines: list[bytes], what: str) -> list[bytes]:
+    """The lines of an env file that set a cookie. The others are no secrets."""
+    kept = [line for line in lines if (found := _ASSIGNMENT.fullmatch(line)) and found[1] in _VARIABLES]
+    if not kept:
+        raise CookieError(
+            f"{what} has {COOKIE_VARIABLE}= only in a comment or a command, so it sets no cookie: begin a line with "
+            f"{COOKIE_VARIABLE}=, or leave only the cookie there"
+        )
+    return kept
 
 
 def _without_comments(lines: list[bytes], what: str) -> list[bytes]:

@@ -7,6 +7,7 @@ Text that cannot be decoded is refused, never guessed at: the error names the fi
 """
 
 import codecs
+import re
 from pathlib import Path
 
 from quorate.core.errors import ConfigError
@@ -20,6 +21,9 @@ _MARKS = (  # the mark of UTF-32-LE begins with the mark of UTF-16-LE
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 _SAMPLE_BYTES = 4096
+_WIDE = re.compile(rb"\0(?:[\t\n\r -~]\0){4}")  # ASCII in UTF-16: too long to occur in random bytes
+_NARROW_START = re.compile(rb"[\t -~]{8}|[^\0\n]*\n[^\0]")
+_NARROW_END = re.compile(rb"(?:\n\0|\0\n)[\t\n\r -~]{8,}\n\Z")
 
 
 def encoding_of(data: bytes) -> str:
@@ -34,12 +38,28 @@ def encoding_of(data: bytes) -> str:
     return "utf-8"
 
 
+def require_one_encoding(data: bytes, what: str) -> None:
+    """Raise `ConfigError` if UTF-16 was appended to UTF-8, or the reverse. Both decode without an error, to nonsense."""
+    if b"\0" not in data:
+        return
+    if data.startswith(tuple(mark for mark, _ in _MARKS)):
+        mixed = _NARROW_END.search(data[-_SAMPLE_BYTES:])
+    else:
+        mixed = _WIDE.search(data) if encoding_of(data) == "utf-8" or _NARROW_START.match(data) else None
+    if mixed:
+        raise ConfigError(
+            f"{what} is partly UTF-8 and partly UTF-16, which `>>` of Windows PowerShell appends. Write it again, "
+            "all in UTF-8"
+        )
+
+
 def decode_saved(data: bytes, what: str, *, strict: bool = True) -> str:
     """Decode UTF-8, UTF-16 or UTF-32, without byte order marks, and with LF for each CRLF and CR.
 
     Raises `ConfigError` for invalid bytes. Without `strict` they become U+FFFD, for formats in which only comments
     may have more than ASCII.
     """
+    require_one_encoding(data, what)
     encoding = encoding_of(data)
     try:
         return _plain(data.decode(encoding, "strict" if strict else "replace"))

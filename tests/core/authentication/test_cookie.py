@@ -317,3 +317,20 @@ def test_a_key_is_derived_once_and_never_shown() -> None:
     keys = keys_of("x" * 16)
     assert keys_of(b"x" * 16).each[0] is keys.each[0]
     assert repr(keys) == "Keys()"
+
+
+@pytest.mark.parametrize("line", ["no_proxy=localhost", "set -euo pipefail", "export QUORATE_COOKIE"])
+def test_no_other_line_of_an_env_file_is_a_cookie(line) -> None:
+    assert keys_of(f"{line}\nQUORATE_COOKIE={OLD}\n") == keys_of(f"QUORATE_COOKIE={OLD}")
+    with pytest.raises(CookieError, match="sets no cookie"):
+        keys_of(f"{line}\n# export QUORATE_COOKIE={OLD}\n")
+
+
+def test_base64_is_no_assignment() -> None:
+    one, other = "A" * 23 + "=", "b" * 22 + "=="
+    assert keys_of(f"# for QUORATE_COOKIE\n{one}\n{other}").each == keys_of(one).each + keys_of(other).each
+
+
+def test_a_cookie_that_was_appended_in_utf_16_is_refused(tmp_path) -> None:
+    with pytest.raises(CookieError, match="partly UTF-16"):
+        from_file(f"{OLD}\r\n".encode() + f"{NEW}\r\n".encode("utf-16-le"), tmp_path)

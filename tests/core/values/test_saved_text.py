@@ -63,3 +63,14 @@ def test_other_quotes_stay(text):
 @pytest.mark.parametrize("text", ["a,b", " a , b,\r", '"a,b"', '"a", "b"', "a\r\nb"])
 def test_a_list_has_commas_or_lines(text):
     assert settings(text) == ["a", "b"]
+
+
+@pytest.mark.parametrize("lines", [1, 50])
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [("utf-8", "utf-16-le"), ("utf-8", "utf-16-be"), ("utf-8-sig", "utf-16"), ("utf-16", "utf-8")],
+)
+def test_text_that_was_appended_in_another_encoding_is_refused(first, second, lines):
+    data = ("a@host:9100\n" * 5).encode(first) + ("b@host:9100\r\n" * lines).encode(second)
+    with pytest.raises(ConfigError, match="partly UTF-8 and partly UTF-16"):
+        decode_saved(data, "it", strict=False)
