@@ -31,6 +31,8 @@ SCHEME = "quorate://"
 CLIENTS = "client-*@127.0.0.1"  # the names of the nodes that `quorate.connect` makes
 VARIABLES = ("QUORATE_TLS_CERT", "QUORATE_TLS_KEY", "QUORATE_TLS_CA")
 RETRY_S = 60.0  # before invalid files are read again although they are unchanged: they may have become valid
+# PEM, also in base64 ("LS0tLS1CRUdJT"), or the base64 of a key without its frame. No error may quote these.
+_CONTENTS = re.compile(r"-----BEGIN|PRIVATE KEY|LS0tLS1CRUdJT|\n|^M[A-Za-z0-9+/]{63}")
 
 
 class TLS:
@@ -42,6 +44,11 @@ class TLS:
     """
 
     def __init__(self, cert: str | Path, key: str | Path, ca: str | Path) -> None:
+        for what, path in (("certificate", cert), ("key", key), ("CA", ca)):
+            if _CONTENTS.search(str(path)) and not file_stamp(str(path)):
+                raise ConfigError(
+                    f"the TLS {what} must be the path of a file, not its contents: save them in a file, and give its path"
+                )
         self.files = tuple(str(Path(path).absolute()) for path in (cert, key, ca))
         """The three paths. Empty after `from_contexts`."""
         self._stamps = list(map(file_stamp, self.files))

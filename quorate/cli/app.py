@@ -19,7 +19,7 @@ from .jobs import jobs_app
 from .members import members_app
 from .node_options import NodeOptions
 from .once import once
-from .options import ACCESS, Access, At, Json, with_options
+from .options import ACCESS, Access, At, Json, WithCleanedVariables, with_options
 from .overview import overview
 from .singletons import (
     accept_states,
@@ -96,7 +96,7 @@ def start(
         typer.echo(context.get_help())
 
 
-@app.command()
+@app.command(cls=WithCleanedVariables)
 @with_options
 def node(options: NodeOptions) -> None:
     """Run a node until SIGTERM (hands everything over, exit code 0) or Ctrl-C (exit code 130)."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperCommand, TyperOption
 
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import LogDatabase
@@ -115,6 +116,21 @@ def _call(taker: Callable[..., object], given: dict[str, Any]) -> object:
 
 def _is_group(parameter: inspect.Parameter) -> bool:
     return isinstance(parameter.annotation, type) and is_dataclass(parameter.annotation)
+
+
+class _CleanedOption(TyperOption):
+    def resolve_envvar_value(self, ctx: Any) -> str | None:
+        return cleaned(super().resolve_envvar_value(ctx)) or None
+
+
+class WithCleanedVariables(TyperCommand):
+    """A command whose environment variables lose their quotes before they are split or converted, unlike with `cleaned`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        for option in self.params:
+            if isinstance(option, TyperOption) and option.envvar:
+                option.__class__ = _CleanedOption  # `typer.Option` takes no class
+        return super().parse_args(ctx, args)
 
 
 def cleaned(text: str | None) -> str | None:

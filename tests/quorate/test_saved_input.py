@@ -4,13 +4,17 @@ import os
 import stat
 
 import pytest
+import typer
 
 import quorate
 from quorate.cli import main
+from quorate.cli.app import app
 from quorate.cli.connect import chosen_node
 from quorate.cli.failures import DONE, FAILED, USAGE
-from quorate.cli.options import ACCESS
+from quorate.cli.options import ACCESS, split
 from quorate.consensus import Put
+from quorate.core import ConfigError
+from quorate.core.authentication.tls import resolve_tls
 from tests.support import run
 
 from .test_database_commands import running
@@ -126,3 +130,18 @@ def test_the_options_of_a_node_may_come_from_an_env_file(monkeypatch):
 def test_the_word_voters_may_come_from_an_env_file():
     with pytest.raises(quorate.ConfigError, match='states="voters" needs the store raft'):
         quorate.Node("a@127.0.0.1", cookie="a cookie for tests", states="voters\r")
+
+
+def test_quotes_around_a_flag_and_a_list_in_variables_are_ignored(monkeypatch):
+    monkeypatch.setenv("QUORATE_JOIN_ONLY", '"true"\r')
+    monkeypatch.setenv("QUORATE_MOVED", '"a@h:1=a@g:1, b@h:1=b@g:1"')
+    given = typer.main.get_command(app).get_command(None, "node").make_context("node", []).params
+    assert given["join_only"] is True
+    assert split(given["moved"]) == ["a@h:1=a@g:1", "b@h:1=b@g:1"]
+
+
+@pytest.mark.parametrize("key", ["-----BEGIN PRIVATE KEY-----\nMADEUP", "LS0tLS1CRUdJTMADEUP", "MADEUP" * 50])
+def test_a_key_in_place_of_its_path_is_not_quoted(key):
+    with pytest.raises(ConfigError, match="must be the path of a file") as caught:
+        resolve_tls(env={"QUORATE_TLS_CERT": __file__, "QUORATE_TLS_CA": __file__, "QUORATE_TLS_KEY": key})
+    assert "MADEUP" not in str(caught.value)
