@@ -5,6 +5,7 @@ a log: `18` may be the number or the text, and `a\nb` may have a line break or a
 exist, the command is refused.
 """
 
+import ast
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from warnings import catch_warnings
@@ -27,14 +28,20 @@ def readings(text: str) -> list[object]:
     return [decode_name(one) for one in dict.fromkeys(encoded)] or [text]
 
 
-async def name_meant(typed: object, exists: Callable[[object], Awaitable[bool]]) -> object:
+async def name_meant(
+    typed: object, exists: Callable[[object], Awaitable[bool]], *, creating: bool = False
+) -> object:
     """The name that `typed` stands for. Raises `SingletonError` if several exist.
 
-    If none exists, a word such as 18 or True is text, and anything else is read as in a listing.
+    If none exists, it is the text as typed, unless a value is in parentheses of its own: `(18)`, `(('cart', 17))`.
+    When `creating`, another name than these is meant only if it is listed exactly as `typed`.
     """
     if not isinstance(typed, str):
         return typed
     names = readings(typed)
+    default = names[0] if _is_in_parentheses(typed) else typed
+    if creating:
+        names = [name for name in names if name in (default, typed) or text_of_name(name) == typed] or [typed]
     found = names if len(names) == 1 else [name for name in names if await exists(name)]
     if len(found) > 1:
         choices = " or ".join(
@@ -43,9 +50,15 @@ async def name_meant(typed: object, exists: Callable[[object], Awaitable[bool]])
         raise SingletonError(
             f"{typed} may mean {len(found)} names, so nothing was done. Write {choices}, in quotes for the shell"
         )
-    if found:
-        return found[0]
-    return names[0] if typed.endswith(("'", '"', ")", "]", "}")) else typed
+    return found[0] if found else default
+
+
+def _is_in_parentheses(text: str) -> bool:
+    """Whether parentheses enclose the text, other than those of a tuple."""
+    if text.startswith("(") and text.endswith(")"):
+        with suppress(SyntaxError, ValueError, RecursionError, MemoryError), catch_warnings(action="ignore"):
+            return ast.parse(text, mode="eval").body.col_offset > 0
+    return False
 
 
 def _unescaped(text: str) -> str:

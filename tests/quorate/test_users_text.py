@@ -140,7 +140,13 @@ def test_a_text_that_fits_two_names_is_refused_with_a_spelling_for_each(cluster)
         ("18", [], "18"),
         ("True", [], "True"),
         ("(18)", [], 18),
-        ("('cart', 17)", [], CART),
+        ("('cart', 17)", [CART], CART),
+        ("(('cart', 17))", [], CART),
+        ("('cart', 17)", [], "('cart', 17)"),
+        ('{"tenant":1}', [], '{"tenant":1}'),
+        ('["eu"]', [], '["eu"]'),
+        ("'eu'", [], "'eu'"),
+        ("(draft)", [], "(draft)"),
         ("('cart', 17)", ["('cart', 17)"], "('cart', 17)"),
         ("[draft]", [], "[draft]"),
         (r"a\nb\x1b", ["a\nb\x1b"], "a\nb\x1b"),
@@ -250,3 +256,13 @@ def test_a_name_that_is_too_long_for_the_voters_is_called_so(cluster, tmp_path):
                 await (await node.singleton(Name(Ledger, "d" * 4092))).call(Ledger.post)
 
     run(main())
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"), [("('cart', 17)", CART), ('("cart",17)', '("cart",17)'), ("(18)", 18)]
+)
+def test_ensure_means_a_value_only_as_it_is_listed_or_in_parentheses(typed, meant):
+    async def exists(name):
+        return name == CART
+
+    assert run(name_meant(typed, exists, creating=True)) == meant
