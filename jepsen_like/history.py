@@ -247,18 +247,30 @@ class History:
         return cls.from_json("\n".join(line.removesuffix("\n") for line in lines))
 
     @classmethod
-    def from_json(cls, text: str) -> "History":
+    def from_json(cls, text: str, *, paired: bool = False) -> "History":
         """Parse JSON lines or a JSON array. Empty lines, comments and a header are skipped. Raises `HistoryError`.
 
-        An entry needs `process`, `type` and `f`. If it has an `index`, that must be its position.
+        An entry needs `process`, `type` and `f`. If it has an `index`, that must be its position. With `paired`, a
+        client cannot complete what it did not invoke. A numbered process may still observe, if the entry is as `dump`
+        writes it and nobody invokes its `f`.
         """
         history = cls()
+        unpaired: list[tuple[int, Op, bool]] = []
         try:
             for place, (line, record) in enumerate(read_json(text)):
                 if place or not is_header(record):
+                    in_progress = len(history._open)
                     history._admit_record(line, record)
+                    op = history[-1]
+                    if paired and len(history._open) == in_progress and needs_invocation(op.process, op.type):
+                        dumped = isinstance(record, dict) and record.keys() == _FIELDS - {"time"}
+                        unpaired.append((line, op, dumped))
         except ValueError as error:
             raise HistoryError(str(error)) from error
+        invoked = {op.f for op in history if op.type == "invoke"} if unpaired else set()
+        for line, op, dumped in unpaired:
+            if not dumped or op.f in invoked:
+                raise HistoryError(f"line {line}: {not_invoked(op.process, op.f)}")
         return history
 
     def _admit_record(self, line: int, record: Any) -> None:
@@ -274,6 +286,15 @@ class History:
             self._admit(op)
         except HistoryError as error:
             raise HistoryError(f"line {line}: {error}") from None
+
+
+def needs_invocation(process: Process, type_: OpType) -> bool:
+    """Whether an entry is the definite outcome of a client's operation. Clients are numbered, also as in "1"."""
+    return type_ in ("ok", "fail") and (isinstance(process, int) or process.strip().isdecimal())
+
+
+def not_invoked(process: Process, f: str) -> str:
+    return f"process {process!r} completes {f!r}, but has no operation in progress"
 
 
 def is_header(record: object) -> bool:

@@ -20,7 +20,7 @@ from quorate.jepsen_like.history import HistoryError
 from quorate.jepsen_like.json_values import too_deep, too_long_number
 
 _TOKEN = re.compile(
-    r"""[\s,]+ | ;[^\n]* | (?<![^\n])(?:\#+(?=\s)|//)[^\n]*
+    r"""(?:\A|[\s,]*\n)[ \t]*(?:\#+(?=\s)|//)[^\n]* | [\s,]+ | ;[^\n]*
     | (?P<string>"[^"\\]*(?:\\.[^"\\]*)*")
     | (?P<printed>\#"[^"\\]*(?:\\.[^"\\]*)*" | \#<[^>\n]*>+ | \#\#(?:-?Inf|NaN)\b | \#'[^\s,;"()\[\]{}\\]+)
     | (?P<open>\#\{|\#:[^\s,;"()\[\]{}\\]+\s*\{|[(\[{])

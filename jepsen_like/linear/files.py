@@ -25,6 +25,8 @@ from quorate.jepsen_like.history import (
     Process,
     check_fields,
     checked_time,
+    needs_invocation,
+    not_invoked,
 )
 from quorate.jepsen_like.json_values import after_gap, too_deep
 
@@ -57,7 +59,7 @@ def parse_history(text: str) -> History:
     if _JSON.match(text, at) or (
         text.startswith("[", at) and _JSON_NAME.match(text, after_gap(text, at + 1))
     ):
-        return History.from_json(text)
+        return History.from_json(text, paired=True)
     if text.startswith("INFO", at):
         return _history(_log_entries(text))
     if text.startswith(("{", "[", "("), at) or _TAG.search(text, 0, at):
@@ -96,8 +98,8 @@ def _history(entries: Iterable[_Entry]) -> History:
 
 def _note(history: History, entry: _Entry) -> None:
     """Record what a witness or the nemesis reports. A client cannot complete what it did not invoke."""
-    if isinstance(entry.process, int) and entry.type in ("ok", "fail"):
-        raise HistoryError(f"process {entry.process} completes {entry.f!r}, but has no operation in progress")
+    if needs_invocation(entry.process, entry.type):
+        raise HistoryError(not_invoked(entry.process, entry.f))
     history.note(
         entry.time_ns / _NS,
         entry.process,

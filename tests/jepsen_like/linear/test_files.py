@@ -134,3 +134,22 @@ INFO  jepsen.util - 2\t:ok\t:read\t3
 def test_errors_name_the_line(text: str, complaint: str) -> None:
     with pytest.raises(HistoryError, match=complaint):
         parse_history(text)
+
+
+@pytest.mark.parametrize("last", ['[2, "ok", "read", 2]', '["1", "ok", "read", 2]', '[2, "fail", "cas", 2]'])
+def test_a_completion_in_json_needs_its_invocation(last):
+    with pytest.raises(HistoryError, match=r"line 2: process .* has no operation in progress"):
+        parse_history(f'[1, "invoke", "read", null]\n{last}')
+
+
+def test_the_observations_of_a_dumped_history_are_read():
+    history = History()
+    history.complete(2, history.invoke(1, 0, "read"), "ok", 1)
+    history.note(3, "witness", "read", "k", 1)
+    history.note(4, 7, "held", "k")
+    assert list(parse_history(history.dump())) == list(history)
+
+
+@pytest.mark.parametrize("comment", [" # c", "\t// c", "# c\n\n  ## d"])
+def test_a_comment_in_edn_may_be_indented(comment):
+    assert len(parse_history(f"[[0 :invoke :read nil] \n{comment}\n [0 :ok :read nil]]")) == 2
