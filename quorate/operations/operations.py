@@ -196,7 +196,7 @@ class Operations:
     async def _ensure(self, args: Any) -> object:
         name, kind, roles, zones, tags, apart = args
         where, apart = Where(roles=roles, zones=zones, tags=tags), None if apart is None else str(apart)
-        name = await name_meant(str(name), self._is_singleton)
+        name = await name_meant(str(name), self._is_singleton, creating=True)
         return await self._parts.singletons.ensure_exported(name, str(kind), where, apart)
 
     async def _move(self, args: Any) -> object:
