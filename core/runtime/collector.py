@@ -59,6 +59,15 @@ def _blocks() -> int:
     return sys.getallocatedblocks() or gc.get_freeze_count()
 
 
+def _count(generation: int) -> int:
+    """The number of objects in a generation.
+
+    No bytecode runs while their list exists, so no other thread does. A thread that is filling a tuple would get a `SystemError`
+    if the list referred to that tuple too.
+    """
+    return sum(map(len, map(gc.get_objects, [generation])))
+
+
 def _nothing() -> tuple[int, int]:
     return 0, 0
 
@@ -100,7 +109,7 @@ class Collector:
         Nodes call this regularly. Python itself collects only when more objects were created than freed. While new objects
         replace old ones, as when singletons move, it would let any number pile up for the next collection.
         """
-        if gc.isenabled() and len(gc.get_objects(0)) > THRESHOLDS[0]:
+        if gc.isenabled() and _count(0) > THRESHOLDS[0]:
             gc.collect()
         if now < self._count_at:
             return
@@ -136,7 +145,7 @@ class Collector:
         if phase != "stop" or info["generation"] == 1:
             return
         survivors = min(info["generation"] + 1, 2)  # the generation to which they move
-        if len(gc.get_objects(survivors)) > RECENT_LIMIT:
+        if _count(survivors) > RECENT_LIMIT:
             gc.freeze()
 
 

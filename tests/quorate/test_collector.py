@@ -190,6 +190,22 @@ def test_many_recent_objects_are_examined_only_once() -> None:
         collector.restore()
 
 
+def test_no_other_thread_can_run_while_the_collector_holds_its_objects() -> None:
+    """A tuple that another thread is still filling must have one reference only, or that thread gets a `SystemError`."""
+    collector, counts = Collector(), set()
+    collector.tune()
+    young = [None]
+    before = sys.getrefcount(young)
+    sys.setprofile(lambda *_: counts.add(sys.getrefcount(young)))  # wherever threads may switch after a call
+    try:
+        collector.look(0.0)
+        gc.collect(0)
+    finally:
+        sys.setprofile(None)
+        collector.restore()
+    assert counts == {before}
+
+
 def test_garbage_that_was_not_examined_is_not_set_aside() -> None:
     collector = Collector()
     collector.tune()
