@@ -210,7 +210,10 @@ def test_a_move_that_is_interrupted_continues_at_the_next_start(step, monkeypatc
             with monkeypatch.context() as patch:
                 patch.setattr(DataDir, step, fails)
                 await start(sim, NEW, NEW, moved=moved)
-            assert not any(map(sim.running, NEW))
+                waiting = list(filter(sim.running, NEW))  # for a majority, which the last step needs
+                assert len(waiting) <= (step == "end_move")
+                for short in waiting:
+                    sim.kill(short)
             await start(sim, NEW, NEW)
             assert await at(sim, "x", deposit, 0) == 100
 
