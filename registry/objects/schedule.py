@@ -93,8 +93,8 @@ class Period(Schedule):
     period_s: float
 
     def after(self, time: float) -> float:
-        number = floor(time / self.period_s) + 1
-        while number * self.period_s <= time:  # rounding
+        number = floor(time / self.period_s)  # the quotient may have been rounded up to the next one
+        while number * self.period_s <= time:
             number += 1
         return number * self.period_s
 

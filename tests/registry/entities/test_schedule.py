@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorate.registry.objects.jobs import cron, every
@@ -23,6 +23,7 @@ def test_a_period_has_one_time_in_each_of_its_lengths(time: float, period_s: flo
 
 
 @given(st.sampled_from([Period("once", True, "UTC", 0.01), cron_times("once")]), st.floats(0, 1e8))
+@example(Period("once", True, "UTC", 0.01), 3.3)
 def test_the_latest_time_is_found_without_walking_through_the_others(
     schedule: Schedule, down_s: float
 ) -> None:
