@@ -62,9 +62,9 @@ _RANDOM_PREFIX = "quorate-random-"  # part of the protocol
 _LIMIT_BYTES = 4096
 _FILE_LIMIT_BYTES = 64 * 1024  # with comments
 _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
-_ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL)  # a line of an env file
+_ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL | re.IGNORECASE)
 _VARIABLES = (COOKIE_VARIABLE.encode(), SECOND_VARIABLE.encode())
-_MENTION = re.compile(rb"\b(?:%b|%b)\s*=" % _VARIABLES)
+_MENTION = re.compile(rb"\b(?:%b|%b)\s*=" % _VARIABLES, re.IGNORECASE)
 _OTHERS = 0o077  # the permissions of the group and of other users
 _GROUP_READS = 0o040
 # 4 MiB and about 10 ms, once per process. More would stall the event loop, and slow every command. Part of the protocol.
@@ -307,7 +307,7 @@ def _unmarked(line: bytes) -> bytes:
 
 def _unwrapped(line: bytes) -> bytes:
     """The cookie in a line, without the syntax of a shell."""
-    if (found := _ASSIGNMENT.fullmatch(line)) and found[1] in _VARIABLES:
+    if (found := _ASSIGNMENT.fullmatch(line)) and found[1].upper() in _VARIABLES:
         line = found[2]
     return setting(line.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
 
@@ -318,7 +318,9 @@ def _is_env_file(lines: list[bytes]) -> bool:
 
 def _assignments(lines: list[bytes], what: str) -> list[bytes]:
     """The lines of an env file that set a cookie. The others are no secrets."""
-    kept = [line for line in lines if (found := _ASSIGNMENT.fullmatch(line)) and found[1] in _VARIABLES]
+    kept = [
+        line for line in lines if (found := _ASSIGNMENT.fullmatch(line)) and found[1].upper() in _VARIABLES
+    ]
     if not kept:
         raise CookieError(
             f"{what} has {COOKIE_VARIABLE}= only in a comment or a command, so it sets no cookie: begin a line with "

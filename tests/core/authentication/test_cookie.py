@@ -334,3 +334,10 @@ def test_base64_is_no_assignment() -> None:
 def test_a_cookie_that_was_appended_in_utf_16_is_refused(tmp_path) -> None:
     with pytest.raises(CookieError, match="partly UTF-16"):
         from_file(f"{OLD}\r\n".encode() + f"{NEW}\r\n".encode("utf-16-le"), tmp_path)
+
+
+@pytest.mark.parametrize("start", ["quorate_cookie=", "Quorate_Cookie = ", "EXPORT QUORATE_COOKIE="])
+def test_the_variable_of_an_env_file_counts_in_any_letter_case(start: str) -> None:
+    valid = set(keys_of(f"{start}s3cretS3CRETs3cretS3CRET\nno_proxy=localhost\n").each)
+    assert set(keys_of("s3cretS3CRETs3cretS3CRET").each) <= valid
+    assert valid.isdisjoint(keys_of("no_proxy=localhost").each)
