@@ -35,11 +35,12 @@ async def free_address() -> str:
 
 
 async def scrape_until(at: str, count: int) -> dict[str, float]:
-    """Scrape until this many nodes are reported."""
+    """Scrape until this many nodes are reported, all of them ready. A worker's first report is older than that."""
     async with asyncio.timeout(60), httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as client:
         while True:
             with suppress(httpx.TransportError, ValueError):
-                if len(found := values((await client.get(f"http://{at}/metrics")).text)) == count:
+                found = values((await client.get(f"http://{at}/metrics")).text)
+                if len(found) == count and all(found.values()):
                     return found
             await asyncio.sleep(0.05)
 

@@ -1,6 +1,7 @@
 """Real members of etcd on this machine, for tests."""
 
 import asyncio
+import os
 import signal
 from pathlib import Path
 from typing import Self
@@ -59,7 +60,10 @@ class Members:
         await process.wait()
 
     def pause(self, number: int) -> None:
-        self._processes[number].send_signal(signal.SIGSTOP)
+        """Return when all its threads have stopped. Until then, they may still answer a request."""
+        process = self._processes[number]
+        process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self, number: int) -> None:
         self._processes[number].send_signal(signal.SIGCONT)
