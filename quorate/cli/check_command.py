@@ -1,0 +1,147 @@
+"""The commands that judge histories in files: `quorate jepsen check` and `quorate jepsen report`."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, cast
+
+import typer
+
+from .jepsen_options import VERDICT_CODES, JsonOption, NoVerdict
+
+if TYPE_CHECKING:  # only the commands that need the checkers load them
+    from quorate.jepsen_like.history import History
+    from quorate.jepsen_like.linear import LinearResult, Rules
+    from quorate.jepsen_like.record import RunRecord
+
+_MODELS = "cas-register, kv, mutex, fenced-mutex or registry"
+
+
+def check(
+    file: Annotated[
+        Path,
+        typer.Argument(help="A history as JSON, Jepsen's EDN, or a Porcupine log.", metavar="FILE"),
+    ],
+    model: Annotated[
+        str, typer.Option(help=f"The data type that the clients used: {_MODELS}.", metavar="MODEL")
+    ],
+    rules: Annotated[
+        str,
+        typer.Option(
+            help="jepsen: failed operations had no effect. porcupine: a failed cas has read an unexpected value.",
+            metavar="RULES",
+        ),
+    ] = "jepsen",
+    initial: Annotated[
+        str | None,
+        typer.Option(
+            help="The initial value, as JSON or text. Only for cas-register and kv.", metavar="VALUE"
+        ),
+    ] = None,
+    max_steps: Annotated[
+        int | None,
+        typer.Option(help="Stop after this number of steps, with the verdict unknown.", min=1, metavar="N"),
+    ] = None,
+    max_states: Annotated[
+        int | None, typer.Option(help="Stop when this number of states is in memory.", min=1, metavar="N")
+    ] = None,
+    json: JsonOption = False,
+) -> None:
+    """Check whether a history is linearizable. Exit codes: 0 valid, 1 invalid, 2 unknown, 254 no verdict.
+
+    For an invalid history, print the smallest window of operations that no order can explain.
+    """
+    from quorate.jepsen_like.linear import (
+        MAX_STATES,
+        MAX_STEPS,
+        check_linearizable,
+        find_model,
+        parse_history,
+    )
+
+    from .check_output import document, print_result
+    from .output import print_json
+    from .sim.files import from_file
+
+    found = find_model(model, **_initial(model, initial))
+
+    def checked(text: str) -> "tuple[History, LinearResult]":
+        history = parse_history(text)
+        return history, check_linearizable(
+            history,
+            found,
+            rules=cast("Rules", rules),
+            max_steps=max_steps or MAX_STEPS,
+            max_states=max_states or MAX_STATES,
+        )
+
+    history, result = from_file(file, checked)
+    if json:
+        print_json(document(file, model, rules, result))
+    else:
+        print_result(file, rules, history, result)
+    raise typer.Exit(VERDICT_CODES[result.verdict.outcome])
+
+
+def report_again(
+    files: Annotated[
+        list[Path],
+        typer.Argument(
+            help="Histories that --report kept; with --model, any that `check` reads.", metavar="FILE..."
+        ),
+    ],
+    out: Annotated[Path, typer.Option(help="Write the pages into this directory.", metavar="DIR")] = Path(
+        "report"
+    ),
+    workload: Annotated[
+        str | None,
+        typer.Option(help="Judge by this workload. A module:Class is only imported if you name it here."),
+    ] = None,
+    model: Annotated[
+        str | None, typer.Option(help=f"Judge by this data type instead: {_MODELS}.", metavar="MODEL")
+    ] = None,
+    rules: Annotated[str, typer.Option(help="With --model: as for `check`.", metavar="RULES")] = "jepsen",
+    initial: Annotated[
+        str | None, typer.Option(help="With --model: as for `check`.", metavar="VALUE")
+    ] = None,
+) -> None:
+    """Judge kept histories again, and write a report for each, with an index if there are several.
+
+    The exit code is that of the worst history: 0 valid, 1 invalid, 2 unknown, 254 no verdict.
+    """
+    from quorate.jepsen_like.linear import find_model
+    from quorate.jepsen_like.runs.rejudge import rejudge
+
+    from .imports import load_all
+    from .sim.files import from_file
+    from .sim.reports import write_reports
+
+    if model is not None and workload is not None:
+        raise NoVerdict("--model and --workload both say how to judge: leave out one of them")
+    if model is None and (initial is not None or rules != "jepsen"):
+        raise NoVerdict("--initial and --rules need --model")
+    found = None if model is None else find_model(model, **_initial(model, initial))
+    load_all("--workload", [workload] if workload and ":" in workload else [])
+
+    def judged(text: str) -> "RunRecord":
+        return rejudge(text, workload=workload, model=found, rules=cast("Rules", rules))
+
+    raise typer.Exit(VERDICT_CODES[write_reports(((file, from_file(file, judged)) for file in files), out)])
+
+
+def _initial(model: str, text: str | None) -> dict[str, Any]:
+    """Return `--initial` as an argument of the model. The values of `kv` are text, those of others may be JSON."""
+    import json
+
+    from quorate.jepsen_like.linear.models import freeze
+
+    if text is None:
+        return {}
+    if model == "kv":
+        return {"initial": text}
+    try:
+        value = json.loads(text)
+        freeze(value)
+    except json.JSONDecodeError:
+        return {"initial": text}
+    except (ValueError, RecursionError):
+        raise NoVerdict("--initial is nested too deeply, or has a number with too many digits") from None
+    return {"initial": value}
