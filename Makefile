@@ -6,7 +6,6 @@ PACKAGE := $(VENV)/.package
 READY  := $(VENV)/.ready
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
-WORKLOADS ?= registry groups singletons handoff entities jobs partitioned durable keyed streams register store messages memory
 SEEDS ?= 1..100
 SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store
@@ -15,7 +14,7 @@ REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint lowest docs bench evidence sim jepsen jepsen-ci fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint lowest docs bench evidence sim explore jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -72,20 +71,13 @@ bench: $(READY)  ## figures beside their peers, in under ten minutes; ROWS="dura
 evidence: $(READY) ## the same run, which also writes the tables of docs/evidence.md; run it on an idle machine
 	@$(BIN)/python -m benchmarks --evidence
 
-sim: $(READY)    ## a campaign: all workloads under all faults, with 3, 5 and 7 voters that change, and on a database; SEEDS=1..1000 for more
-	@for workload in $(WORKLOADS); do \
-	  $(BIN)/quorate jepsen sim --workload $$workload --seeds $(SEEDS) --shrink --report build/sim/$$workload || exit $$?; \
-	  $(BIN)/quorate jepsen sim --workload $$workload --store sql --seeds $(SEEDS) --shrink --report build/sim/$$workload-sql || exit $$?; \
-	  for voters in 3 5 7; do \
-	    $(BIN)/quorate jepsen sim --workload $$workload --nodes $$((voters + 3)) --members 1 --spares 2 --seeds $(SEEDS) \
-	      --shrink --report build/sim/$$workload-$$voters || exit $$?; \
-	  done; \
-	done
-	@$(BIN)/quorate jepsen sim --store pysyncobj --seeds $(SEEDS) --shrink --report build/sim/pysyncobj
-	@$(BIN)/quorate jepsen sim --workload singletons --members 2 --watchdog --seeds $(SEEDS) --shrink --report build/sim/watchdog
-	@$(BIN)/quorate jepsen sim --workload crowd --nodes 3 --seeds 1..20 --report build/sim/crowd
+sim: $(READY)    ## a campaign: all workloads under all faults, which must reach every recovery branch; SEEDS=1..1000 for more, WORKLOADS="jobs store" for some
+	@$(BIN)/python -m tests.campaign --seeds $(SEEDS) --workloads $(WORKLOADS) --shrink
 	@$(BIN)/python -m tests.consensus.raft.sweep
 	@$(BIN)/python -m tests.consensus.engines.raft.chaos --seeds 400
+
+explore: $(READY) ## every order of events in the pure machines, up to a large bound
+	@$(BIN)/python -m tests.explore
 
 jepsen: $(READY) ## for every night: real processes under all faults, on both networks, and the controls; 80 minutes
 	@failed=0; for workload in $(REAL_WORKLOADS); do for network in $(NETWORKS); do \

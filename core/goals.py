@@ -6,6 +6,8 @@
 
 They never raise, and do nothing unless a test listens (`jepsen_like/goals.py`). The arguments are evaluated in production,
 too, so keep them cheap. A goal is identified by its kind and its name. (The assertions of the Antithesis SDK.)
+
+In the library's own code, `reachable` marks a branch that recovers from a fault. That is no goal: see `jepsen_like/marks.py`.
 """
 
 from collections.abc import Callable

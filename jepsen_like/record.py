@@ -99,6 +99,7 @@ class RunRecord:
 
     `owners` are those of the application's singletons, if they were observed. `goals` are the events of `Goals` in a run
     that is one of a set of seeds. Only the whole set must reach the goals, so they do not affect `outcome`.
+    `marks` says how often a simulated run has reached each of the library's recovery branches (see `marks.py`).
     """
 
     workload: str
@@ -120,6 +121,7 @@ class RunRecord:
     carried: tuple[str, ...] = ()
     owners: tuple[OwnerRecord, ...] = ()
     goals: tuple[dict[str, Any], ...] = ()
+    marks: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def outcome(self) -> Outcome:

@@ -109,7 +109,7 @@ def run_one(spec: RunSpec, *, keep: Keep | None = None, command: str | None = No
     page = render(record) if keep.pages in wanted else ""
     summary = summarise(record)
     summary = replace(summary, figures=summary.figures | {"wall_s": round(clock.monotonic() - began_s, 3)})
-    return Result(spec.attempted(figures), summary, history, page, trace, record.goals)
+    return Result(spec.attempted(figures), summary, history, page, trace, record.goals, record.marks)
 
 
 def _with_deliveries(record: RunRecord, spec: RunSpec, trace: Sequence[str]) -> RunRecord:

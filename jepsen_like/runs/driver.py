@@ -9,6 +9,7 @@ What happens in the cluster, and how it is judged, is the `Body`: a workload (`r
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
@@ -87,6 +88,8 @@ class Run(Generic[B_co]):
         self._watching: asyncio.Task[None] | None = None
         self._figures: dict[str, Any] = {"attempt": body.spec.attempt} if body.spec.attempt else {}
         self._trace_hash = ""
+        self._marks: Counter[str] = Counter()
+        self._over = False
 
     def watch(
         self, witness: Callable[[], object] = lambda: None, every_s: float = LOOK_S, *, owners: bool = True
@@ -102,7 +105,7 @@ class Run(Generic[B_co]):
         """Simulate the run, and set `record`."""
         body, spec = self.body, self.body.spec
         try:
-            with collecting(self.goals.add):
+            with collecting(self.goals.add, self._reached):
                 simulate(lambda: self._main(trace), limit_s=spec.time_s + LIMIT_S)
         except BaseException as error:
             if not body.fails_by(error):
@@ -129,7 +132,12 @@ class Run(Generic[B_co]):
             command=body.command,
             figures=self._figures,
             goals=tuple(self.goals.events),
+            marks=dict(sorted(self._marks.items())),
         )
+
+    def _reached(self, mark: str) -> None:
+        if not self._over:  # the end of a simulation unwinds the tasks of killed nodes, too
+            self._marks[mark] += 1
 
     async def _main(self, trace: bool) -> None:
         spec = self.body.spec
@@ -152,6 +160,7 @@ class Run(Generic[B_co]):
                 await sim.run_for(WARM_UP_S)
                 await self._play(Nemesis(sim, spec.plan, self.history))
             finally:
+                self._over = True
                 self._measure(watchdogs)
 
     async def _play(self, nemesis: Nemesis) -> None:

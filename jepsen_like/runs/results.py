@@ -1,6 +1,7 @@
 """The results of simulated runs, and their form as JSON."""
 
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from quorate.jepsen_like.goals import GoalEvent
@@ -37,6 +38,7 @@ class Result:
     page: str = ""
     trace: tuple[str, ...] = ()
     goals: tuple[GoalEvent, ...] = ()
+    marks: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def outcome(self) -> Outcome:
@@ -58,6 +60,7 @@ def result_as_json(result: Result) -> dict[str, Any]:
         "page": result.page,
         "trace": list(result.trace),
         "goals": list(result.goals),
+        "marks": dict(result.marks),
     }
 
 
@@ -65,7 +68,8 @@ def result_from_json(spec: RunSpec, found: dict[str, Any]) -> Result:
     """Return the result that `result_as_json` wrote."""
     summary = summary_from_json(found["summary"])
     trace, goals = tuple(found["trace"]), tuple(found["goals"])
-    return Result(spec.attempted(summary.figures), summary, found["history"], found["page"], trace, goals)
+    attempted = spec.attempted(summary.figures)
+    return Result(attempted, summary, found["history"], found["page"], trace, goals, found["marks"])
 
 
 def summary_from_json(found: dict[str, Any]) -> RunSummary:
