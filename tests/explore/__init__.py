@@ -1,0 +1,1 @@
+"""Every order of events, on the library's pure machines. See README.md."""
