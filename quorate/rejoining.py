@@ -26,6 +26,7 @@ from quorate.consensus.engines.raft.origin import Meeting, yields
 from quorate.consensus.storage.set_aside import decide_to_set_aside, next_folder, set_aside_if_decided
 from quorate.core import Channel, DataDirError, Links, Peer, ProcessNode, sleep
 from quorate.core.authentication.ident import Ident
+from quorate.core.goals import reachable
 from quorate.registry.records import state_files
 from quorate.registry.states import replica
 
@@ -55,11 +56,13 @@ async def heal(
     for contact in sorted(setup.plan.contacts):
         links.connect(contact)
     if not await _majority_answers(node, links, data_dir, wait_s, timing.heartbeat_s):
+        reachable("node: a damaged log stays, because no majority answers")
         raise LogCorrupt(
             f"{damage} This time, no majority of the voters answered within {wait_s:g} s.",
             path=damage.path,
             offset=damage.offset,
         ) from damage
+    reachable("node: a damaged log is set aside")
     await decide_to_set_aside(data_dir, data_dir.cluster_id, f"{what} is damaged")
     healed = await set_aside_if_decided(data_dir, node.runtime.entropy.token)
     for peer in list(links.connected()):  # no store has seen these links come up, or got what arrived on them

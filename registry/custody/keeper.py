@@ -15,6 +15,7 @@ from typing import Any
 
 from quorate.consensus import Put, StoreError, absent, unchanged
 from quorate.core import DecodeError, Pid, Subject, backoff_s, sleep, slices, timeout
+from quorate.core.goals import reachable
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, decode_name
@@ -157,6 +158,7 @@ class Keeper:
         """The owner does not take this state."""
         if (parked := self.parking.get(name, fence)) is None:
             return
+        reachable("custody: the owner has refused a parked state")
         count = self._refusals.pop((name, fence), (0, 0.0))[0] + 1
         if count >= REFUSALS_LIMIT:
             self.site.task(self._set_aside(parked, f"it was refused {count} times, the last time: {error}"))
@@ -290,6 +292,7 @@ class Keeper:
         return True
 
     async def _set_aside(self, parked: ParkedState, why: str) -> None:
+        reachable("custody: a parked state is set aside")
         site, term = self.site, decode_name(parked.name)
         fields = Subject(site.node.name, term, parked.fence).fields()
         try:
@@ -335,6 +338,7 @@ class Keeper:
                         histories.put_checkpoint(name, parked.fence, parked.data),
                     ]
                     guards = [absent(OWNERS + name), *histories.as_known(name)]
+                    reachable("custody: a node without a disk saves a parked state before it stops")
                     if (await self.site.store.txn(guards, then, urgent=True)).succeeded:
                         self.parking.remove(name, parked.fence)
         except (StoreError, DecodeError) as error:

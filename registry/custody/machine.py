@@ -17,6 +17,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from quorate.core.goals import reachable
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
@@ -114,6 +115,7 @@ class Custody:
         if later := [
             one.node for one in history.missing if offer.fence in one.before and one.node != offer.node
         ]:
+            reachable("custody: an offer waits for a later state that may contain it")
             since = self._postponed.setdefault(offer.fence, now)
             if now - since < (BACK_S if all(node in members for node in later) else AWAY_S):
                 return Wait()
@@ -121,6 +123,7 @@ class Custody:
         earlier = [fence for fence in offer.holds if fence in missing.before]
         lacking = tuple([fence for fence in earlier if not self._has(fence, history)])
         if len(lacking) < len(earlier):
+            reachable("custody: an offered state contains one that the owner has")
             # The owner must have all that `shared` contains. A forgotten state may never have been taken in.
             certain = all(fence in self.holds or history.knows(fence) for fence in earlier)
             base = offer.shared if certain and not lacking else NOT_KNOWN

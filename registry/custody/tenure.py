@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.consensus import KeyValue, Put, StoreError
 from quorate.core import DecodeError, NoProcess, Pid, sleep
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.records.keys import CHECKPOINTS
@@ -77,6 +78,8 @@ class Tenure:
             offer = await self._inquiry.newest(
                 wanted, lambda offer, one: self.custody.may_begin_with(offer, one, self.history())
             )
+            if offer is not None:
+                reachable("custody: a new owner has fetched a parked state")
             found, self._inquiry = offer or found, None
         return found
 
@@ -193,6 +196,7 @@ class Tenure:
                     site.send(offer.host, name, ParkedStateRequest(site.pid, fence))
                 site.send(offer.host, name, ParkedStateRefused(offer.fence, OVERLAP))
             case Restart():
+                reachable("custody: an unused owner begins again with a parked state")
                 self._report(f"restarting %s with the state that was left on {offer.node}", logging.INFO)
                 return True
             case Merge(base) if base == offer.state:
@@ -211,6 +215,7 @@ class Tenure:
             self.custody.not_merged(offer)
         else:
             self.shard.mark_used()
+            reachable("custody: a parked state is merged")
             self.shard.states.merge(parked, Reconciled(self, offer))
 
     def _merged(self, offer: ParkedStateOffer) -> None:
@@ -232,6 +237,7 @@ class Tenure:
         """Give up the missing states whose nodes are gone."""
         expired = self.custody.expire(self.history(), self._keeper.histories.is_gone)
         for one in expired if self._parks else ():
+            reachable("custody: a missing state has expired")
             self._report(
                 f"{one.node} has been away for {EXPIRY_S:g} s, so any state that %s left there has expired; if that node "
                 "returns, it sets the state aside"
@@ -275,6 +281,7 @@ class Tenure:
             return False
         parked = replace(self.parked(cargo.encoded()), interrupted=cargo.interrupted)
         if cargo.interrupted and not self.shard.kind._quorate_reconciles:
+            reachable("custody: an interrupted state is dropped")
             if parked.data != parked.checkpoint:
                 self._report(f"{INTERRUPTED}; define reconcile() to merge them")
             return False

@@ -37,6 +37,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.goals import reachable
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import member_key
 
@@ -332,6 +333,8 @@ class Replicator:
     async def _apply(self, peer: _Peer, page: Page) -> None:
         if peer.copy is None or peer.copy.creation != page.cursor.creation:
             self._set_visible(peer, False)
+            if peer.copy is not None:
+                reachable("groups: the rows of a restarted node are copied anew")
             peer.copy, peer.seen_at = Copy(peer.name, page.cursor.creation), self._clock.monotonic()
         if peer.goal is None or page.first:
             peer.goal = page.end
@@ -359,6 +362,7 @@ class Replicator:
         if visible:
             insort(self.visible, peer.copy, key=attrgetter("node"))
         else:
+            reachable("groups: the rows of a lost node are hidden")
             self.visible.remove(peer.copy)
         if peer.copy.size():
             for listener in (*self.group_listeners, *self.name_listeners):
@@ -375,10 +379,10 @@ class Replicator:
         self.use()
         if not self.refreshed:
             await self._read_members(PATIENCE_S)
-        reachable = [
+        answering = [
             peer for peer in self._peers.values() if not peer.failures or self._node.is_linked(peer.name)
         ]
-        await self._sync([peer for peer in reachable if not peer.late], PATIENCE_S)
+        await self._sync([peer for peer in answering if not peer.late], PATIENCE_S)
 
     async def sync(self, timeout_s: float | None) -> list[str]:
         """Wait until all earlier changes on other nodes are visible here. Returns the nodes for which that has failed."""
@@ -419,8 +423,8 @@ class Replicator:
             return is_member(peer) or (peer.copy is None and not peer.failures)
 
         def may_confirm(peer: _Peer) -> bool:
-            reachable = not peer.failures or self._node.is_linked(peer.name)
-            return reachable and not (self._closed or peer.silent)
+            answers = not peer.failures or self._node.is_linked(peer.name)
+            return answers and not (self._closed or peer.silent)
 
         try:
             async with timeout(self._clock, JOIN_S):

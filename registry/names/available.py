@@ -33,6 +33,7 @@ from quorate.core import (
     sleep,
     slices,
 )
+from quorate.core.goals import reachable
 from quorate.registry.errors import ConflictLost, NameTaken
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.groups.group_machine import Row, Rows
@@ -288,6 +289,7 @@ class AvailableNames:
         return best
 
     def _lose(self, key: bytes, row: Row, winner: Pid) -> None:
+        reachable("names: an available name is lost in a conflict")
         held = self._held.pop(key)
         held.claim.leaving = True
         self._replicator.remove(row)
@@ -311,6 +313,7 @@ class AvailableNames:
                 async with self._merges:
                     owner = self._first(key)
                     if owner is None and not held.claim.ended and not self._kernel.has_ended(pid):
+                        reachable("names: the loser of a conflict gets the name back")
                         held.claim.leaving = False
                         self._add(key, held, metadata)
                         return
@@ -330,6 +333,7 @@ class AvailableNames:
             if asked.merge is not None:
                 await asked.merge()
         except _NO_WINNER as error:
+            reachable("names: a merge after a conflict is repeated")
             self._kernel.limited_log.warning(
                 "the merge for %r has failed, and will be repeated: %s", asked.term, error
             )

@@ -44,6 +44,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
@@ -252,6 +253,7 @@ class StrongNames:
                 if not session_given_up and not self._kernel.has_ended(owner.pid):
                     line.seen = attempt, fence
                     raise NameTaken(asked.term, owner.pid, fence)
+                reachable("names: a registration replaces a dead owner")
                 await self._remove(key, fence, timeout_s)
                 continue
             # An earlier attempt of this process has won.
@@ -346,6 +348,7 @@ class StrongNames:
             try:
                 await self._store.txn([created_at(key, claim.fence)], [Delete(key)], timeout_s=timeout_s)
             except UNSETTLED:
+                reachable("names: an unregistration is in doubt")
                 self._give_up(key, claim)
                 raise
             except StoreError:
@@ -424,6 +427,7 @@ class StrongNames:
             self._log(claim).warning(
                 "the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence
             )
+        reachable("names: a claim is lost")
         report_lost(self._node, self._tasks, held.asked, ClaimLost(claim.name, claim.fence))
         if held.asked.on_lost == "regain":
             earlier = self._to_regain.get(key)
@@ -483,6 +487,7 @@ class StrongNames:
     def _doubt(self, key: bytes, doubt: Doubt[RegistrationRequest]) -> None:
         """The outcome of this registration is unknown. If it is carried out, now or later, the store will show it."""
         if self._store.session.id == doubt.session:
+            reachable("names: a registration is in doubt")
             self._doubts.add(key, doubt)
             self._resolve_doubt(self._store.peek(key).value)
 
@@ -493,6 +498,7 @@ class StrongNames:
         if doubt is None:
             return
         if doubt.wanted and not self._kernel.has_ended(entry.pid):
+            reachable("names: a registration in doubt has happened")
             self._hold(item.key, doubt.asked, entry.attempt, entry.fence, entry.session)
         else:
             self._removals.add(item.key, entry.fence, entry.session)
@@ -520,6 +526,7 @@ class StrongNames:
         claim = Claim(asked.term, pid, fence, self._store.session, session, key)
         if lost is not None and lost.claim.pid == pid:
             del self._to_regain[key]
+            reachable("names: a lost name is regained")
             self._node.send(pid, ClaimRegained(claim.name, fence, claim))
         self._held[key] = Held(claim, asked, attempt)
         self._owners.setdefault(pid.serial, {})[key] = claim

@@ -14,6 +14,7 @@ A job with `missed="skip"` and a short period is *sampled*: a write for each run
 from dataclasses import replace
 from math import inf
 
+from quorate.core.goals import reachable
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED, JobRecord, Outcome, Run
 
 from .schedule import Schedule
@@ -188,6 +189,7 @@ class JobMachine:
         if record.gap is not None and record.gap[0] <= now + limit_s and now < record.gap[1]:
             return replace(record, behind=True, gap=(max(record.gap[0], now), record.gap[1]))
         if self._skips or self._schedule.repeat:
+            reachable("jobs: the record is far ahead of the clock")
             return replace(record, behind=True, gap=(now, record.done))
         return record
 

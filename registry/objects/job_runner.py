@@ -13,6 +13,7 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, safe_repr, timeout
+from quorate.core.goals import reachable
 from quorate.core.values.pid import NORMAL
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.job_records import (
@@ -139,6 +140,7 @@ class JobRunner:
             await self._job.save()
         except (asyncio.CancelledError, Interrupted):
             if self._work.held:  # by an orderly move or stop
+                reachable("jobs: a stop has cancelled a run")
                 with suppress(TimeoutError, QuorateError):
                     async with timeout(self._clock, PUT_BACK_S):
                         await self._change(lambda record, now: machine.put_back(record, run, now))
@@ -173,6 +175,7 @@ class JobRunner:
         patience_s = limit_s or self._schedule.period_at(run.at)
         if not await self._ends(task, patience_s):
             if limit_s is not None:
+                reachable("jobs: a run has timed out")
                 await self._cancel(task)
                 return self._failed(TIMED_OUT, TimeoutError(f"it has not ended within {limit_s:g} s"))
             self._tell_if_slow(at, patience_s)
@@ -238,10 +241,13 @@ class JobRunner:
         given_up = after.last is not None and after.last.result == GIVEN_UP and after.run is None
         self._records.count(GIVEN_UP if given_up else INTERRUPTED)
         if given_up:
+            reachable("jobs: a run is given up")
             self._log.error(text, *facts, f"It is given up after {run.attempt} attempts")
         elif after.run is None:
+            reachable("jobs: an interrupted run is not repeated")
             self._log.warning(text, *facts, "It is not repeated")
         else:
+            reachable("jobs: an interrupted run is repeated")
             then = f"Attempt {run.attempt + 1} of {ATTEMPTS} follows in {after.not_before - now:.0f} s"
             self._log.warning(text, *facts, then)
 

@@ -14,6 +14,7 @@ from heapq import heappop, heappush
 from struct import Struct
 
 from quorate.core import CallRejected, Exit, Pid, encode_value, slices
+from quorate.core.goals import reachable
 from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
 from quorate.core.servers.replies import LATER, for_the_caller
 from quorate.core.values.pid import NO_REPLY
@@ -107,7 +108,9 @@ class KeptReplies:
                         b"was refused: an earlier call with that key was carried out, with another method or other arguments. This one has changed nothing",
                     )
                 if kind != BEGUN:
+                    reachable("keys: a repeated call gets the kept reply")
                     return kind, data[HEAD.size :]
+                reachable("keys: a repeated call finds that it was partly done")
                 if not hasattr(method, "_quorate_idempotent"):
                     return BEGUN, (
                         b"has ended without a reply, after a part of its changes was saved, and is not run again. Read the "

@@ -38,6 +38,7 @@ from quorate.core import (
     slices,
     unpack,
 )
+from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
 from quorate.hashing import hash64
@@ -446,6 +447,7 @@ class Reminders:
             elif reminder.begun:
                 self._replace(reminder, partial(self._interrupted, reminder))
             else:  # the message has not reached the object
+                reachable("reminders: a delivery has not reached its object")
                 later = reminder.postponed(self._clock.wall(), "its object does not start, or has stopped")
                 reminder.tries, reminder.until, reminder.error = later.tries, later.until, later.error
                 self._schedule(reminder)
@@ -473,6 +475,7 @@ class Reminders:
             )
 
     def _interrupted(self, reminder: Reminder, now: float) -> Reminder:
+        reachable("reminders: a delivery was interrupted")
         later, log = reminder.interrupted(now), self.log(reminder.key)
         text = "the reminder %r of %r was interrupted by the end of its object or its node (%d in a row)"
         facts = reminder.name.removesuffix(OWED), self._term(reminder.key), later.interruptions

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from quorate.core import Clock, Codec, QuorateError, Timer, slices
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.owned import Loaded, Owned, Save
@@ -362,6 +363,7 @@ class StoredState:
 
     def _abandon(self) -> None:
         if self._unsaved and self._retired is None:
+            reachable("states: the changes of an aborted message are dropped")
             self._unsaved = {}
             self._failure = RuntimeError("the state has unsaved changes of a message that was aborted")
 

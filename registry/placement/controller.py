@@ -12,6 +12,7 @@ from typing import Any
 
 from quorate.consensus import Put, Store, StoreError, unchanged
 from quorate.core import ProcessNode, sleep
+from quorate.core.goals import reachable
 from quorate.hashing import Key, encode
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import ASSIGNMENTS, WANTS, is_partition
@@ -97,6 +98,7 @@ class Controller:
         """Called twice a second: retry what the store did not take, and continue with moves that had to wait."""
         failed, self._failed = self._failed, {}
         if failed:
+            reachable("placement: an assignment is planned again")
             log.info("%d singletons were not assigned to nodes yet, will retry", len(failed))
         ended = self._exclusions.ended(self._clock.monotonic())
         if self._store.leads():

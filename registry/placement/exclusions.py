@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 
 from quorate.core import backoff_s
+from quorate.core.goals import reachable
 
 TRIES = 3
 FIRST_S = 120.0
@@ -45,6 +46,7 @@ class Exclusions:
         if now < failures.until:
             return  # an excluded node is tried only if the singleton starts nowhere
         if failures.tries >= TRIES:
+            reachable("placement: a node is excluded after failed starts")
             failures.until = now + backoff_s(failures.exclusions, FIRST_S, LONGEST_S)
             failures.exclusions += 1
             heappush(self._ends, (failures.until, name, revision))

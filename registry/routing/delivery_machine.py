@@ -20,6 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from quorate.core import Pid, record
+from quorate.core.goals import reachable
 from quorate.registry.records.singleton_records import Owner
 
 from .route_machine import RoutedMessage
@@ -172,6 +173,7 @@ class Delivery:
         ownership = self._ownerships.get(item.fence)
         if ownership is None:
             if item.fence > self._revision:
+                reachable("routing: a message waits until the host knows its ownership")
                 self._waiting.append(item)
                 return []
             return [self._refuse(item)]
@@ -225,6 +227,7 @@ class Delivery:
             return []
         forwarded = self._forwarded.pop(host, {})
         for (router, _), sequence in forwarded.items():
+            reachable("routing: forwarded messages may be lost with a link")
             self._tear(router, sequence)
         for router, sequence in self._followed.pop(host, {}).items():
             self._tear(router, sequence)
@@ -270,12 +273,14 @@ class Delivery:
             followed = self._followed.setdefault(to.host, {})
             followed[item.router] = max(last, followed.get(item.router, 0))
             return Forward(to.host, replace(item, fence=to.fence, torn=self._torn_for(item)), via)
+        reachable("routing: a message is forwarded after a move")
         sent[item.router, via] = max(item.message.sequence, sent.get((item.router, via), 0))
         return Forward(to.host, replace(item, fence=to.fence), via)
 
     def _refuse(self, item: Envelope | Flush) -> Effect:
         if isinstance(item, Flush):
             return self._flushed(item, alive=False)
+        reachable("routing: a message is returned to its sender")
         self.answered(item.router, item.message.sequence)
         return Bounce(item)
 

@@ -23,6 +23,7 @@ from quorate.core import (
     method_name,
     sleep,
 )
+from quorate.core.goals import reachable
 from quorate.core.servers.late_calls import Variant
 from quorate.core.values.canonical import fingerprint
 from quorate.registry.errors import KeyReused, PartlyDone, TooManyKeys
@@ -114,6 +115,7 @@ class OnceRef(Ref[S_co]):
                 if isinstance(error, NoProcess):  # for good: it was removed, or this node stops
                     raise self._unknown(name, f"{last}; then {error}") from None
                 last = error
+            reachable("routing: a call with a key is repeated")
             backoff = backoff or Backoff(FIRST_DELAY_S, MAX_DELAY_S)
             delay_s = backoff.next_s()
             if limit_s is not None:

@@ -25,6 +25,7 @@ from enum import Enum
 from typing import Any
 
 from quorate.core import Pid, record
+from quorate.core.goals import reachable
 from quorate.registry.records.singleton_records import Owner
 
 FLUSHES = 20  # without a reply, before a route gives up the old path if there is a new owner
@@ -257,6 +258,7 @@ class Route:
         """The session of this host has ended. It acts no more, and nothing that it holds will be handled."""
         if not self._sending() or self.label is None or self.label.host != host:
             return []
+        reachable("routing: a route gives up a host without a session")
         return self._start_over(self.label.fence)
 
     def tick(self) -> list[Effect]:
@@ -274,6 +276,7 @@ class Route:
         self._flushes += 1
         if self._flushes <= FLUSHES or self._owner is None or self._owner.fence <= self.label.fence:
             return [self._flush()]
+        reachable("routing: a route gives up a flush without a reply")
         return self._start_over(self.label.fence)
 
     def close(self) -> list[Fail]:
@@ -324,6 +327,7 @@ class Route:
         if former is None or former == owner:
             return []
         if self._in_flight and former.host != owner.host:
+            reachable("routing: replies are still expected from a former owner")
             self._former[former.host] = self._sequence
             effects.append(SendFlush(Owner(former.host, NO_FENCE), self._sequence, 0))
         return [*effects, SendFlush(former, CONFIRMED, 0)]
@@ -356,6 +360,7 @@ class Route:
             self._enter(Phase.IDLE)
             return []
         if not self._linked(owner.host):
+            reachable("routing: messages wait for a link with the owner")
             self._enter(Phase.CUT)
             return []
         self.label = owner

@@ -42,6 +42,7 @@ from quorate.core import (
     method_name,
     start_proxy,
 )
+from quorate.core.goals import reachable
 from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import current_call_chain
@@ -179,6 +180,7 @@ class SingletonRef(Ref[S_co]):
                     raise
                 raise unknown from error  # an earlier attempt may have had an effect
             except (NodeDown, CalleeExited) as error:
+                reachable("routing: an idempotent call is repeated")
                 unknown = error
             if limit_s is not None:
                 if (left_s := began + limit_s - clock.monotonic()) <= 0:

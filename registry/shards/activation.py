@@ -23,6 +23,7 @@ from quorate.core import (
     SubjectLogger,
 )
 from quorate.core.distribution.signals import LARGE_BYTES
+from quorate.core.goals import reachable
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
@@ -286,6 +287,8 @@ class Activation:
         if self._children is not None:
             self._children.kill()
         if self.control is not None and self.control.dependents is not None:
+            if not self.control.cell.at_rest():
+                reachable("shards: the lease is lost in the middle of a message")
             self.control.interrupt()
             self.control.dependents.end()
 
@@ -443,6 +446,7 @@ class Activation:
     def merge_failed(self) -> None:
         """It crashes, and the state will be offered again. So its `terminate` must not save what it has merged."""
         if self.control is not None and self.control.gate_open():
+            reachable("shards: reconcile has failed")
             self.step(Event.DROP)
 
     def job_records(self) -> JobKeeper:

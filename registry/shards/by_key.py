@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from quorate.consensus import KeyValue, OutcomeUnknown, StoreError
 from quorate.core import Caller, NoProcess, TooLarge, sleep, timeout
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import LastSave, Parked
 from quorate.registry.objects.versions import Versioned, unmarked
@@ -104,6 +105,7 @@ class StatesByKey:
         record, left = self._doubted.get(key), self._left.get(key)
         if key in self._shard.active or not ((record and record.doubt) or (left and left.interrupted)):
             return False
+        reachable("partitions: a start waits for what the last run has left unfinished")
         self._recovering.add(key)
         self._lease.site.task(self._recover(key))
         return True
@@ -252,6 +254,7 @@ class StatesByKey:
         )
 
     def _leave_interrupted(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, None] | None:
+        reachable("partitions: an object hands over after an interrupted message")
         key = activation.key
         if self._merges is None or not isinstance(handed.outcome, bytes):
             activation.log.warning(f"{INTERRUPTED}; define reconcile() to merge them", activation)
@@ -277,6 +280,7 @@ class StatesByKey:
             async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
                 await self._save(activation.key, data)
         except (ClaimLost, StoreError, TimeoutError) as error:
+            reachable("partitions: the store has not taken the state of an object that stops")
             if activation.key in self._left:  # with what is in doubt now
                 self._left[activation.key] = self._leave(activation, data)
             return error
@@ -366,10 +370,12 @@ class StatesByKey:
         may_replace = key in self._adopting and left.interrupted is None and not any(twice.values())
         try:
             if may_replace and await self._write(key, left.state, runs=runs, based_on=left.revision):
+                reachable("partitions: a state that was left is saved by a later owner")
                 return
             if merges is not None:
                 await self._add_merge(merges, key, record, left, list(twice))
             elif not left.is_saved:  # otherwise the later owner began with that state
+                reachable("partitions: a state that was left is dropped, because the object was used since")
                 text = (
                     "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
                 )
@@ -390,6 +396,7 @@ class StatesByKey:
                 return
             base = one.state
         if state != base:
+            reachable("partitions: a state that was left waits for reconcile")
             await merges.add(key, record, Parked(state, left.run, left.node, base, bool(left.interrupted)))
 
 

@@ -10,6 +10,7 @@ So only the keys that have stopped since the last write are remembered, and a wr
 from collections.abc import Callable
 
 from quorate.consensus import Put
+from quorate.core.goals import reachable
 from quorate.registry.records.keys import NEW_FENCES
 
 from .lease import Lease
@@ -34,6 +35,7 @@ class Fences:
         present = max(self._written, self._lease.fence)
         if max(self._spent.get(key, 0), created - 1) < present:
             return present
+        reachable("shards: a start waits for a higher fence")
         self._begin_write()
         return 0
 

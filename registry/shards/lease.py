@@ -21,6 +21,7 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import QuorateError, sleep
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import OWNERS, decode_name
@@ -69,6 +70,7 @@ class Lease:
         except SessionLost:
             result = None
         if result is None or not (result.succeeded or revision_of(result.results[-1]) == fence):
+            reachable("shards: the store has refused a write of an earlier owner")
             raise ClaimLost(decode_name(self.name), fence)
         return result
 
@@ -145,6 +147,7 @@ class GuardedRecord:
     async def settle(self, lease: Lease) -> None:
         """Make sure that no write is in doubt. Hold the lock."""
         if self.doubt is not None:
+            reachable("shards: a write in doubt is repeated")
             await self._attempt(lease, self.doubt)
 
     async def _attempt(self, lease: Lease, write: Write) -> bool:
@@ -161,6 +164,8 @@ class GuardedRecord:
         self.doubt, self.last = None, None if result.succeeded and write.value is None else result.results[0]
         if not result.succeeded and self.revision == revision:  # so one of its own guards has failed
             raise ClaimLost(decode_name(lease.name), lease.fence)
+        if not result.succeeded:
+            reachable("shards: a write in doubt turns out to have happened")
         return result.succeeded
 
 

@@ -11,6 +11,7 @@ from itertools import islice
 from math import inf
 
 from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import STORED
@@ -137,6 +138,7 @@ class OnDemand(Keys):
         del self._used[key]
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
+            reachable("entities: a start has failed")
             text = f"{activation} does not start on {shard.site.node.name}: {safe_repr(error)}"
             deletions = (one.number for one in shard.waiting.get(key, ()) if one.request.method == DELETE)
             until = next(deletions, inf)
@@ -233,6 +235,7 @@ class OnDemand(Keys):
         except (EncodeError, TooLarge) as error:
             why = error
         if why is not None and shard.lease.valid():
+            reachable("entities: an idle entity goes on, because its state is not saved")
             entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
             await asyncio.wait([entity.take_over(handed.state)])
         elif isinstance(why, EncodeError | TooLarge):

@@ -14,6 +14,7 @@ from typing import Any
 
 from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, unchanged
 from quorate.core import DecodeError, NoProcess, Timer, backoff_s, safe_repr, sleep
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart, StaleFence, StateUnavailable
 from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import FAILURES, JOBS, WANTS
@@ -101,6 +102,7 @@ class Residents(Keys):
                 self._meanwhile(key, self._refuse_unknown(key, shard.waiting[key][-1]))
         elif running is None and spec.removed:
             self._refuse_removed(key, None)
+            reachable("partitions: what a removed singleton has stored is deleted")
             self._meanwhile(key, self._delete(key, spec))
         elif running is None:
             if not spec.paused:
@@ -205,6 +207,7 @@ class Residents(Keys):
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         acts = not shard.over and shard.lease.valid()
         if acts and activation.stage is not Stage.STOPPED and spec is not None and not spec.removed:
+            reachable("partitions: a singleton has crashed or failed to start")
             failing = self._failing.setdefault(key, Failing(spec.revision))
             failing.exits += 1
             if activation.error is not None:

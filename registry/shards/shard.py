@@ -28,6 +28,7 @@ from quorate.core import (
     SubjectLogger,
     start_proxy,
 )
+from quorate.core.goals import reachable
 from quorate.registry.logs import log_about
 from quorate.registry.objects.reminders import Due, Reminders
 from quorate.registry.objects.singleton import Singleton
@@ -210,6 +211,7 @@ class Shard:
         left = await rest.unfinished()
         if not left or not wanted():
             return wanted()
+        reachable("shards: work in progress is cancelled for a stop")
         self.log(b"").warning(
             "%s still has %s in progress after %g s, so they are cancelled",
             self.describe(b""),
@@ -253,6 +255,7 @@ class Shard:
     async def resume(self, reason: object) -> None:
         """The move was called off: take back what was handed over. Afterwards, the shard can `open`, or it ends."""
         if any(one.control is not None and one.control.terminated for one in self.active.values()):
+            reachable("shards: a move is called off after terminate")
             self.end(reason)  # the next ownership begins with the cargo
         elif self.states.cargo is not None and not self.over:
             await self.states.take_back()
@@ -582,6 +585,7 @@ class Shard:
 
     def lost(self, one: Activation, error: BaseException) -> None:
         """Stop an activation that could not hand over."""
+        reachable("shards: hand_over has failed")
         one.log.error(
             "hand_over of %s failed, so its state since its last checkpoint is lost", one, exc_info=error
         )

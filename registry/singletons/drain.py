@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from quorate.core import sleep, timeout
+from quorate.core.goals import reachable
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.statuses import DrainReport
 from quorate.registry.shards.lease import RETRY_S
@@ -28,6 +29,8 @@ async def drain(host: Host, deadline_s: float) -> DrainReport:
     last_s = min(_giving_up_s(site), deadline_s / 2)
     await _until(host, lambda: _is_empty(host) or not _can_hand_over(host), deadline_s - last_s)
     here.update(dict.fromkeys(host.shards))
+    if host.shards:
+        reachable("singletons: a drain stops what it could not hand over")
     await give_up(host, last_s)
     if parking.in_memory:
         await host.keeper.pass_on(until - site.now())
@@ -106,6 +109,7 @@ async def _stay_for_others(site: Site, until: float) -> None:
     await pause(NOTICE_S)
     if not awaited():
         return
+    reachable("singletons: a voter that stops waits for other owners")
     await wait_while(lambda: awaited() and site.now() < late)
     if (nodes := awaited()) and site.store.session.valid() and site.now() < until:
         log.warning(

@@ -41,6 +41,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.goals import reachable
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import Found
 from quorate.registry.custody.tenure import Tenure
@@ -299,6 +300,7 @@ class ShardOwner:
                 self.name, effect.session, effect.assigned_revision
             )
         except StoreError as error:
+            reachable("singletons: an acquisition has failed or is in doubt")
             self.log.info("cannot become the owner of the singleton %r yet, will retry: %s", self.term, error)
             self._tell(self.machine.acquire_failed, effect.op)
         else:
@@ -372,6 +374,7 @@ class ShardOwner:
 
         def kill(tenure: Tenure, limit_s: float) -> None:
             if self._is_current(tenure) and not self.machine.started and unwanted():
+                reachable("singletons: a start that hangs is killed")
                 text = "the singleton %r did not start within %g s, so its process is killed"
                 self.log.warning(text, self.term, limit_s)
                 tenure.shard.end("kill")
@@ -382,6 +385,7 @@ class ShardOwner:
 
     def _count_failure(self, error: object, *, of_run: bool = False) -> None:
         """Log a new error of a start with its traceback, and the same one again each time that the number of tries has doubled."""
+        reachable("singletons: a start has failed")
         known = self._site.directory.failures.get(self.name)  # possibly of another node
         self._failed = max(self._failed, known.tries if known is not None else 0) + 1
         before, self._error = self._error, "run: " * of_run + safe_repr(error)
@@ -496,6 +500,7 @@ class ShardOwner:
                 self._site.transport.submit(self._stayed, tenure, attempt)
         elif cargo.interrupted:  # it ends as in a crash; if the session is lost, `_park` does both
             if tenure.lease.valid():
+                reachable("singletons: a stop has cut a message off")
                 await self._park_cargo(tenure, cargo)
                 shard.end(INTERRUPTED)
         elif isinstance(cargo.outcome, bytes):
@@ -510,6 +515,7 @@ class ShardOwner:
         return None
 
     def _stayed(self, tenure: Tenure, attempt: int) -> None:
+        reachable("singletons: a message or a job outlasts a hand-over")
         text = "the singleton %r did not finish a message or a job within %g s, so it was not handed over"
         self.log.warning(text, self.term, tenure.lease.patience_s())
         if self.machine.phase is Phase.LEAVING:
@@ -523,6 +529,7 @@ class ShardOwner:
     def _prepare(self, effect: o.Prepare, tenure: Tenure) -> None:
         data = _cargo_of(tenure)
         if self._goes_by_store(effect.target) and len(data) <= CHECKPOINT_BYTES:
+            reachable("singletons: a move goes through the store")
             received = StateReceived(effect.fence, effect.attempt, self._session_of(effect.target))
             self._site.transport.submit(self.message_arrived, received)
             return
@@ -566,6 +573,7 @@ class ShardOwner:
                 require_readable(kind, version_of(state := site.decode_state(transfer.state)))
                 self._prepared = transfer, state
         except DecodeError as error:
+            reachable("singletons: the target of a move cannot read the state")
             text = "the singleton %r stays on %s, because its state cannot be decoded here: %s"
             self.log.error(text, self.term, transfer.host.node, error)
             session = 0
@@ -586,6 +594,8 @@ class ShardOwner:
         except StoreError as error:
             text = "the move of the singleton %r to %s failed, or is not confirmed: %s"
             self.log.info(text, self.term, effect.target.node, error)
+            if isinstance(error, OutcomeUnknown):
+                reachable("singletons: the commit of a move has an unknown outcome")
             self._tell(self.machine.commit_failed, effect.fence, unknown=isinstance(error, OutcomeUnknown))
         else:
             self._tell(self.machine.commit_answered, effect.fence, own, revision)
@@ -601,6 +611,7 @@ class ShardOwner:
 
     async def _write_large(self, tenure: Tenure, data: bytes) -> None:
         """Wait until the cargo is on this node's disk, or that has failed or takes too long. Raises `StoreError`."""
+        reachable("singletons: a state that is too large for the store moves")
         self._to_keep = tenure.parked(data)
         if tenure.awaits_state():
             return
@@ -642,11 +653,13 @@ class ShardOwner:
             self.log.info(
                 "it is not known yet whether the singleton %r has moved, will retry: %s", self.term, error
             )
+            reachable("singletons: a reclaim has failed or is in doubt")
             self._tell(self.machine.reclaim_failed, effect.fence)
         else:
             self._tell(self.machine.reclaimed, own, revision)
 
     def _renewed(self, effect: o.Renewed, tenure: Tenure) -> None:
+        reachable("singletons: a move in doubt has not happened, and the owner has a new fence")
         keeper, before, self.gained = self._host.keeper, tenure.lease.fence, effect.own.fence
         keeper.hold(self.name, effect.own.fence)
         tenure.renew(effect.own.fence)
@@ -654,6 +667,7 @@ class ShardOwner:
         self.inbox.perform(self.inbox.machine.renewed(effect.own.fence))
 
     async def _resume(self, effect: o.Resume, tenure: Tenure) -> None:
+        reachable("singletons: a move is called off")
         async with tenure.shard.turn:
             if tenure.lease.valid() and self.machine.phase is not Phase.PARKING:
                 await tenure.shard.resume(MOVED)
@@ -679,6 +693,7 @@ class ShardOwner:
             try:
                 succeeded, own, revision = await self._host.transactions.give_up(tenure, data)
             except (StoreError, TooLarge, DecodeError):
+                reachable("singletons: the store has not taken the state of an owner that stops")
                 # The transaction also records that the state is not missing. So the parked copy never counts in addition.
                 await self._park_cargo(tenure, Handed(None, data))
                 succeeded, own, revision = await self._host.transactions.give_up(tenure, data)
@@ -719,6 +734,7 @@ class ShardOwner:
             if shard.begun and not given_up and self.machine.wanted and tenure.may_park():
                 cargo = shard.states.known() or (None if shard.over else await shard.collect())
                 if cargo is not None and await self._park_cargo(tenure, cargo):
+                    reachable("singletons: the state is parked after a lost session")
                     self._report(
                         "this node has lost its session, so the state of %s is parked here for the next owner"
                     )
@@ -773,6 +789,7 @@ class ShardOwner:
             )
 
     async def _keep_cargo(self, tenure: Tenure, cargo: Handed) -> None:
+        reachable("singletons: an object has ended after it handed over")
         saved = tenure.awaits_state()
         with suppress(ClaimLost, StoreError, TooLarge, EncodeError):
             if not saved and not cargo.interrupted:
@@ -793,6 +810,7 @@ class ShardOwner:
                 self.name, effect.fence, self.machine.session, failure
             )
         except StoreError as error:
+            reachable("singletons: a release has failed or is in doubt")
             self.log.info("cannot release the singleton %r yet, will retry: %s", self.term, error)
             self._tell(self.machine.release_failed, effect.op)
         else:

@@ -23,6 +23,7 @@ Every method takes the time in seconds and returns the effects to perform, in or
 from enum import Enum
 
 from quorate.core import Pid, backoff_s, record
+from quorate.core.goals import reachable
 from quorate.registry.records.singleton_records import STEADY_S, Owner, OwnerRecord, Target
 
 FIRST_DELAY_S = 0.1
@@ -356,6 +357,7 @@ class Ownership:
             assert self.own is not None and self.own.fence == fence, (
                 "the commit failed, but this host is not the owner"
             )
+            reachable("singletons: the store has refused the commit of a move")
             return effects + self._resume(now)
         return effects
 
@@ -468,6 +470,7 @@ class Ownership:
                 return [Depart(self.fence, own.owner), *self._next(now)]
             self.fence = own.fence
             return [Renewed(own), *self._resume(now)]
+        reachable("singletons: the store has another owner while the object runs")
         return self._park()
 
     def _leaving(self, fence: int, attempt: int) -> bool:

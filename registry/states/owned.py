@@ -39,6 +39,7 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
+from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.batcher import Batcher
 from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
@@ -311,6 +312,7 @@ class Owned:
     def batch_ended(self, write: StateWrite, *, stored: bool) -> None:
         saves = self._leave_batch()
         if not stored:
+            reachable("states: a save that its batch did not store goes alone")
             for save in saves:
                 save.alone = True
             self._begin_alone()
@@ -321,6 +323,7 @@ class Owned:
             save.ended(save, None)
 
     def batch_failed(self, write: StateWrite, error: BaseException) -> None:
+        reachable("states: a batch of saves is in doubt")
         for save in self._leave_batch():
             # The store may have the later changes of this state too, so an attempt without them could leave a mixture.
             save.changes, save.alone, save.in_doubt = write.states[save.key], True, True
@@ -338,6 +341,7 @@ class Owned:
             try:
                 await self._save(save.key, save.token, save.changes)
             except FINAL as error:
+                reachable("states: a save is refused for good")
                 save.token.refusal = error
                 raise
 
@@ -465,6 +469,7 @@ class Owned:
         """Whether a database whose fence is `last` has lost the write `confirmed`. Logs what is known of the loss."""
         if last is not None and last >= confirmed:
             return False
+        reachable("states: the database has lost confirmed writes")
         recent, self._recent = self._recent or (), None
         lost = [key for fence, key in recent if last is None or fence > last]
         if last is None:
@@ -580,12 +585,14 @@ class Owned:
             except FINAL as error:
                 return error.with_outcome(outcome)
             except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+                reachable("states: a read or a write has failed, and is repeated")
                 self._error, outcome = error, "unknown"
                 self._stores.report(self.name, error)
             else:
                 self._error = None
                 return result
             await sleep(clock, backoff.next_s())
+        reachable("states: the ownership has ended before a read or a write")
         return self._claim_lost(outcome)
 
     def _claim_lost(self, outcome: Literal["no", "unknown"]) -> ClaimLost:
@@ -598,6 +605,7 @@ class Owned:
     async def _delete_removed(self) -> None:
         """If an earlier singleton of this name was removed, and what it has stored is still there, delete that."""
         if self._record is not None and self._in_use is None:
+            reachable("states: a new singleton deletes what a removed one of its name has left")
             stored = Stored.decode(self._record)
             await self._stores.delete(self.name, stored, self._lease.fence)
             await self._write_record(Stored(stored.era))

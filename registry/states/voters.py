@@ -32,6 +32,7 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import BackgroundTasks, ProcessNode, QuorateError, TooLarge, node_itself, sleep, timeout
+from quorate.core.goals import reachable
 from quorate.core.processes.calls import Request
 from quorate.registry.records.keys import sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
@@ -87,6 +88,7 @@ class Replicas:
         for name in sorted(names, key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))):
             if reply := await self._ask(name, service, floor, prefix, start):
                 return Page(*reply)
+            reachable("states: a replica has sent no page, so another is asked")
             self._silent[name] = now + SILENT_S
         raise OSError(f"none of {', '.join(names)} has replied with a current replica of the states")
 
@@ -286,6 +288,7 @@ class VoterStates:
             self._unchecked = None  # all rows will be replaced
         page = await self._replicas.page(mark.position, b"", mark.rest)
         if mark.rest == b"":
+            reachable("states: a replica is copied from another node")
             log.info("%s copies the states from another node", self._node.name)
         await database.run(lambda rows: replica.store_page(rows, mark, page))
         return True
