@@ -21,17 +21,18 @@ on the addresses of objects, on string hashes or on the machine's clock.
 
 import asyncio
 import gc
-import heapq
 import logging
 import sys
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterator, MutableSequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
+from heapq import heapify, heappop, heappush
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 from .errors import Hang, NotSimulated, caller, short_path
+from .handles import SimHandle, SimTimer
 
 log = logging.getLogger("quorate.simulation")
 
@@ -52,7 +53,7 @@ class Shuffler(Protocol):
 
     def random(self) -> float: ...
 
-    def shuffle(self, items: list[Any]) -> None: ...
+    def shuffle(self, items: MutableSequence[Any]) -> None: ...
 
 
 class Connector(Protocol):
@@ -100,7 +101,7 @@ class Group:
         self.ended = False
         self.busy = False
         self.stopped = False  # paused, ended or busy
-        self.held: deque[events.Handle] = deque()
+        self.held: deque[SimHandle | SimTimer] = deque()
         self.held_count = 0  # by pauses
         self.busy_until = 0.0  # the global time at which its computing so far is done
         self.computed_s = 0.0
@@ -191,11 +192,11 @@ class SimLoop(asyncio.BaseEventLoop):
         self.limit_s: float | None = None
         self.shuffler: Shuffler | None = None
         self.connector: Connector | None = None
-        self._run_queue: deque[events.Handle] = deque()
-        self._timers: list[tuple[float, int, events.TimerHandle]] = []
+        self._run_queue: deque[SimHandle | SimTimer] = deque()
+        self._timers: list[tuple[float, int, SimTimer]] = []
         self._sequence = 0
         self._cancelled_timers = 0
-        self._still_turns = 0
+        self._on_cancel = self._count_cancelled  # bound once for all timers
         self._halted = False
         self._tasks: list[tuple[asyncio.Task[Any], Group | None]] = []
         self._tasks_limit = 1024
@@ -223,6 +224,16 @@ class SimLoop(asyncio.BaseEventLoop):
         when = self.now + delay if group is None else group.moment(self.now) + delay / group.rate
         return self.call_at_world(when + (0.0 if group is None else self.lateness()), callback, args, context)
 
+    def call_later_in(
+        self, group: Group, delay_s: float, callback: Callable[..., object], args: tuple[Any, ...]
+    ) -> events.TimerHandle:
+        """Set a timer of `group`, whichever process calls. `delay_s` is global time; without one, the timer is not late."""
+        context = group.bare_context.copy() if _GROUP.get(self.current) is group else group.context
+        when = group.moment(self.now)
+        if delay_s > 0:
+            when += delay_s if self.shuffler is None else delay_s + LATE_S * self.shuffler.random()
+        return self.call_at_world(when, callback, args, context)
+
     def lateness(self) -> float:
         """Draw how late the next timer of a process will be."""
         return 0.0 if self.shuffler is None else LATE_S * self.shuffler.random()
@@ -235,10 +246,16 @@ class SimLoop(asyncio.BaseEventLoop):
             context = copy_context()
         if _GROUP not in context:
             context.run(_GROUP.set, _GROUP.get(self.current))
-        handle = events.TimerHandle(when, callback, args, self, context)
-        self._sequence += 1
-        heapq.heappush(self._timers, (when, self._sequence, handle))
-        handle._scheduled = True  # type: ignore[attr-defined]  # so that it reports its cancellation
+        handle = SimTimer()
+        handle._callback = callback
+        handle._args = args
+        handle._context = context
+        handle._cancelled = False
+        handle._loop = self
+        handle._when = when
+        handle.on_cancel = self._on_cancel
+        self._sequence = sequence = self._sequence + 1
+        heappush(self._timers, (when, sequence, handle))
         return handle
 
     def call_soon(
@@ -248,7 +265,12 @@ class SimLoop(asyncio.BaseEventLoop):
             context = copy_context()
         if _GROUP not in context:
             context.run(_GROUP.set, _GROUP.get(self.current))
-        handle = events.Handle(callback, args, self, context)
+        handle = SimHandle()
+        handle._callback = callback
+        handle._args = args
+        handle._context = context
+        handle._cancelled = False
+        handle._loop = self
         self._run_queue.append(handle)
         return handle
 
@@ -257,11 +279,13 @@ class SimLoop(asyncio.BaseEventLoop):
     ) -> events.Handle:
         return self.call_soon(callback, *args, context=context)
 
-    def _timer_handle_cancelled(self, handle: events.TimerHandle) -> None:
+    def _count_cancelled(self) -> None:
+        """Count a cancelled timer. If most timers are cancelled, remove those."""
         self._cancelled_timers += 1
-        if self._cancelled_timers > 256 and self._cancelled_timers * 2 > len(self._timers):
-            self._timers = [item for item in self._timers if not item[2]._cancelled]
-            heapq.heapify(self._timers)
+        timers = self._timers
+        if self._cancelled_timers > 256 and self._cancelled_timers * 2 > len(timers):
+            timers[:] = [item for item in timers if not item[2]._cancelled]
+            heapify(timers)
             self._cancelled_timers = 0
 
     # -- processes -----------------------------------------------------------------------------------------
@@ -299,7 +323,8 @@ class SimLoop(asyncio.BaseEventLoop):
         if group is not None:
             seconds *= group.slowness
             group.computed_s += seconds
-            group.busy_until = max(self.now, group.busy_until) + seconds
+            now, until = self.now, group.busy_until
+            group.busy_until = (until if until > now else now) + seconds  # noqa: FURB136 -- `max` is slow
 
     def _compute(self, group: Group) -> None:
         """Hold the group's callbacks until global time has caught up with its computing."""
@@ -333,8 +358,7 @@ class SimLoop(asyncio.BaseEventLoop):
         events._set_running_loop(self)
         self._thread_id = 1  # `is_running` checks this
         try:
-            while not self._halted:
-                self._turn()
+            self._take_turns()
         finally:
             self.current = None
             self._thread_id = None  # type: ignore[assignment]
@@ -348,47 +372,55 @@ class SimLoop(asyncio.BaseEventLoop):
     def stop(self) -> None:
         self._halted = True
 
-    def _turn(self) -> None:
-        """Run all ready callbacks. If there are none, first jump to the next timer."""
-        ready, timers = self._run_queue, self._timers
-        if not ready:
-            while timers and timers[0][2]._cancelled:
-                heapq.heappop(timers)
-                self._cancelled_timers -= 1
-            if not timers:
-                raise Hang(f"nothing is scheduled, so no waiting task can ever continue. {self._waiting()}")
-            when = timers[0][0]
-            if when > self.now:
-                if self.limit_s is not None and when > self.limit_s:
-                    raise Hang(f"not finished after {self.limit_s:g} simulated seconds. {self._waiting()}")
-                self.now = when
-                self._still_turns = 0
-        self._still_turns += 1
-        if self._still_turns > STILL_TURNS:
-            raise Hang(f"time has not advanced for {STILL_TURNS} turns of the loop. {self._waiting()}")
-        now = self.now
-        while timers and timers[0][0] <= now:
-            handle = heapq.heappop(timers)[2]
-            handle._scheduled = False  # type: ignore[attr-defined]
-            if handle._cancelled:
-                self._cancelled_timers -= 1
-            else:
-                ready.append(handle)
-        left = len(ready)
-        if left > 1 and self.shuffler is not None:
-            self._shuffle()
-        while left:  # most turns have one callback, for which a `range` is too expensive
-            left -= 1
-            next_handle: Any = ready.popleft()
-            if next_handle._cancelled:
-                continue
-            group = next_handle._context.get(_GROUP)
-            if group is not None and group.stopped and not group.burns():
-                # Also for an ended group, so that the objects that its callbacks refer to are not freed.
-                group.held.append(next_handle)
-                group.held_count += group.paused and not group.ended
-                continue
-            self._run(next_handle, group)
+    def _take_turns(self) -> None:
+        """Until `stop`: run all ready callbacks. If there are none, first jump to the next timer."""
+        ready, timers, still_turns = self._run_queue, self._timers, 0
+        while not self._halted:
+            now = self.now
+            if not ready:
+                while timers and timers[0][2]._cancelled:
+                    heappop(timers)
+                    self._cancelled_timers -= 1
+                if not timers:
+                    raise Hang(
+                        f"nothing is scheduled, so no waiting task can ever continue. {self._waiting()}"
+                    )
+                when = timers[0][0]
+                if when > now:
+                    if self.limit_s is not None and when > self.limit_s:
+                        raise Hang(
+                            f"not finished after {self.limit_s:g} simulated seconds. {self._waiting()}"
+                        )
+                    self.now = now = when
+                    still_turns = 0
+            still_turns += 1
+            if still_turns > STILL_TURNS:
+                raise Hang(f"time has not advanced for {STILL_TURNS} turns of the loop. {self._waiting()}")
+            while timers and timers[0][0] <= now:
+                timer = heappop(timers)[2]
+                timer.on_cancel = None
+                if timer._cancelled:
+                    self._cancelled_timers -= 1
+                else:
+                    ready.append(timer)
+            left = len(ready)
+            if left > 1 and self.shuffler is not None:
+                if left <= SHUFFLE_TURNS:
+                    self.shuffler.shuffle(ready)
+                else:
+                    self._shuffle_blocks()
+            while left:  # most turns have one callback, for which a `range` is too expensive
+                left -= 1
+                handle = ready.popleft()
+                if handle._cancelled:
+                    continue
+                group = handle._context.get(_GROUP)
+                if group is not None and group.stopped and not group.burns():
+                    # Also for an ended group, so that the objects that its callbacks refer to are not freed.
+                    group.held.append(handle)
+                    group.held_count += group.paused and not group.ended
+                    continue
+                self._run(handle, group)
 
     def _run(self, handle: Any, group: Group | None) -> None:
         """Run one callback, as part of its process."""
@@ -415,7 +447,7 @@ class SimLoop(asyncio.BaseEventLoop):
             if until - now > TURN_S:
                 self._compute(group)
 
-    def _shuffle(self) -> None:
+    def _shuffle_blocks(self) -> None:
         assert self.shuffler is not None
         items = list(self._run_queue)
         self._run_queue.clear()

@@ -57,7 +57,9 @@ class Pipe:
 
     __slots__ = (
         "_acked",
+        "_draw",
         "_link",
+        "_loop",
         "_network",
         "_queue",
         "_since",
@@ -71,6 +73,8 @@ class Pipe:
 
     def __init__(self, network: Wires, link: LinkState, source: "End", target: "End") -> None:
         self._network = network
+        self._loop = network.loop
+        self._draw = network.draw
         self._link = link
         self.source = source
         self.target = target
@@ -85,15 +89,15 @@ class Pipe:
 
     def push(self, piece: Piece) -> None:
         """Send a piece. Data counts as unacknowledged until the sender knows that it was delivered."""
-        data = piece.__class__ is bytes
+        data = type(piece) is bytes
         size = len(piece)
         if data:
             self.unacked += size
         if self.lost:
             return
-        link, network = self._link, self._network
-        now = network.loop.now
-        at = now + link.latency_s + link.jitter_s * network.draw()
+        link, draw = self._link, self._draw
+        now = self._loop.now
+        at = now + link.latency_s + link.jitter_s * draw()
         if data:
             if link.bandwidth_bytes_s is not None:
                 link.free_at = max(now, link.free_at) + size / link.bandwidth_bytes_s
@@ -102,12 +106,12 @@ class Pipe:
                 link.delayed_bytes += size
             if self._waits and link.blocked:
                 link.held_bytes += size
-            if size > 1 and network.draw() < SPLIT_CHANCE:
+            if size > 1 and draw() < SPLIT_CHANCE:
                 assert isinstance(piece, bytes)
-                cut = 1 + int(network.draw() * (size - 1))
+                cut = 1 + int(draw() * (size - 1))
                 self._queue.append((at, piece[:cut]))
                 piece = piece[cut:]
-                at += link.jitter_s * network.draw()
+                at += link.jitter_s * draw()
         self._queue.append((at, piece))
         if self._timer is None and not self._waits:
             self._arm(self._queue[0][0])
@@ -124,7 +128,7 @@ class Pipe:
         if not self._queue or self._waits or self._link.blocked:
             return False
         at, piece = self._queue[0]
-        return at <= self._network.loop.now and piece.__class__ is bytes
+        return at <= self._loop.now and piece.__class__ is bytes
 
     def clear(self) -> None:
         """Lose everything in transit."""
@@ -148,15 +152,15 @@ class Pipe:
             self._timer = None
 
     def _arm(self, at: float) -> None:
-        target, loop = self.target, self._network.loop
+        target, loop = self.target, self._loop
         context = self._network.world if target.closed else target.context
-        self._timer = loop.call_at_world(max(loop.now, at), self._fire, (), context)
+        self._timer = loop.call_at_world(at if at > loop.now else loop.now, self._fire, (), context)  # noqa: FURB136 -- `max` is slow
 
     def _fire(self) -> None:
         """Deliver the pieces that are due, unless something blocks them."""
         self._timer = None
         queue, link, target = self._queue, self._link, self.target
-        now = self._network.loop.now
+        now = self._loop.now
         while queue and self._timer is None:
             at, piece = queue[0]
             if at > now:
@@ -173,17 +177,16 @@ class Pipe:
             elif target.closed:
                 self._refuse(piece, now)
                 return
+            elif type(piece) is bytes and target.reads():
+                self._deliver(piece, now)
             elif piece is RST:
                 self.clear()
                 target.lose(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
             elif not target.reads():
                 return  # `resume` continues
-            elif piece is FIN:
+            else:
                 queue.popleft()
                 target.peer_finished()
-            else:
-                assert isinstance(piece, bytes)
-                self._deliver(piece, now)
 
     def _deliver(self, piece: bytes, now: float) -> None:
         queue, target = self._queue, self.target
@@ -200,11 +203,15 @@ class Pipe:
                 queue.popleft()
             host.read_free_at = now + len(piece) / host.read_bytes_s
             host.slow_bytes += len(piece)
-            self._timer = self._network.loop.call_soon(self._read_on, context=target.context)
+            self._timer = self._loop.call_soon(self._read_on, context=target.context)
         else:
             queue.popleft()
         self._since = None
-        self._delivered(len(piece))
+        back = target.out._link
+        if self._acked or back.cuts or back.holds or self.source.waits_for_room:
+            self._delivered(len(piece))
+        else:  # the usual case of it
+            self.unacked -= len(piece)
         self._link.delivered += 1
         self._network.delivered(now, self.source.host, host, piece)
         protocol: Any = target.protocol
@@ -248,7 +255,7 @@ class Pipe:
         def whole() -> None:
             self._waits = False
             if self._queue and self._timer is None:
-                now = self._network.loop.now
+                now = self._loop.now
                 since = now if self._since is None else self._since
                 self._arm(retry_at(since, now, RETRANSMIT_S) if again else now)
 
@@ -268,7 +275,7 @@ class Pipe:
         self.unacked -= acked
         source = self.source
         if source.waits_for_room and not source.closed:
-            self._network.loop.call_soon(source.room, context=source.context)
+            self._loop.call_soon(source.room, context=source.context)
 
 
 class End(asyncio.Transport):
@@ -363,13 +370,12 @@ class End(asyncio.Transport):
         return self._buffered
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if data.__class__ is not bytes:
+        if type(data) is not bytes:
             data = bytes(memoryview(data))
         if self._eof:
             raise RuntimeError("Cannot call write() after write_eof()")
         if self._closing or not data:
             return
-        assert isinstance(data, bytes)
         if not self._buffer:
             room = WINDOW_BYTES - self.out.unacked
             if room >= len(data):
