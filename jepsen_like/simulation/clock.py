@@ -10,7 +10,7 @@ from typing import Any
 
 from quorate.core import Timer
 
-from .loop import Group, SimLoop, current_group
+from .loop import Group, SimLoop
 
 LEAST_S = 1e-9
 """The shortest delay of a timer. A shorter one might not advance a clock that shows 100,000 s, so code that waits for
@@ -43,12 +43,10 @@ class SimClock:
 
     def call_later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> Timer:
         """Implement the port. The timer belongs to this boot, even if other code sets it: it waits while paused."""
-        group = self._group
-        context = group.bare_context.copy() if current_group() is group else group.context
-        when = group.moment(self._loop.now)
         if delay_s > 0:
-            when += max(LEAST_S, delay_s / group.rate) + self._loop.lateness()
-        return self._loop.call_at_world(when, callback, args, context)
+            delay_s /= self._group.rate
+            delay_s = delay_s if delay_s > LEAST_S else LEAST_S  # noqa: FURB136 -- `max` is slow
+        return self._loop.call_later_in(self._group, delay_s, callback, args)
 
 
 class WorldClock:
