@@ -93,6 +93,7 @@ class SessionKeeper:
         self._last_session = holder.record.read() if holder.record is not None else NO_SESSION
         self._lifetime_s = timing.session_ttl_s  # of that one
         self._timer: Timer | None = None
+        self._timer_due: float | None = None
         self._settles_soon = False
         self._closing = False
         self._disk_hangs = False
@@ -249,12 +250,18 @@ class SessionKeeper:
         """Report a loss or an opening. Wake up again when the session may have ended, unless something extends it."""
         self._settles_soon = False
         self.session.settle()
+        due = self._holder.valid_until if self._holder.id else None
+        if due == self._timer_due:
+            return
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
-        if self._holder.id:
-            remaining_s = max(0.0, self._holder.valid_until - self._clock.monotonic())
-            self._timer = self._clock.call_later(remaining_s, self._settle)
+        self._timer, self._timer_due = None, due
+        if due is not None:
+            self._timer = self._clock.call_later(max(0.0, due - self._clock.monotonic()), self._timed_out)
+
+    def _timed_out(self) -> None:
+        self._timer = self._timer_due = None
+        self._settle()
 
 
 def _runs(task: "asyncio.Task[None] | None") -> bool:

@@ -302,7 +302,7 @@ def _wrap(
 
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        if not only_with or not kwargs.keys().isdisjoint(only_with):
+        if not only_with or (kwargs and not kwargs.keys().isdisjoint(only_with)):
             args = translate(args, kwargs)
         return function(*args, **kwargs)
 

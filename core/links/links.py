@@ -13,7 +13,6 @@ import errno
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from types import MappingProxyType
 from typing import Protocol
 
 from quorate.core.authentication.cookie import Cookie, keys_of, random_cookie
@@ -264,7 +263,7 @@ class Links:
 
     def connected(self) -> Mapping[str, Peer]:
         """Return a copy of the peers that are linked now, by name."""
-        return MappingProxyType({link.peer.name: link.peer for link in self._peers.links()})
+        return self._peers.linked()
 
     def peer(self, name: str) -> Peer | None:
         """Return this peer if it is linked now."""

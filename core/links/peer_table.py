@@ -3,8 +3,9 @@
 `arbitration.py` decides which of two attempts survives.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import Protocol
 
 from quorate.core.authentication.handshake import Refusal
@@ -12,7 +13,7 @@ from quorate.core.authentication.ident import Ident
 
 from .arbitration import Attempt
 from .connection import Connection
-from .link import Link
+from .link import Link, Peer
 
 LOST_LIMIT = 4096  # peers whose last lost link is remembered
 
@@ -37,6 +38,7 @@ class PeerTable:
         self._peers: dict[str, PeerEntry] = {}
         self.get: Callable[[str], PeerEntry | None] = self._peers.get
         self._lost: dict[str, bytes] = {}
+        self._linked: Mapping[str, Peer] | None = None  # None after a change
         self._freed = freed
 
     def current(self, name: str) -> Attempt | None:
@@ -59,6 +61,12 @@ class PeerTable:
         """Iterate over a copy of the links that are up now."""
         return iter([entry.link for entry in self._peers.values() if entry.link is not None])
 
+    def linked(self) -> Mapping[str, Peer]:
+        """Return the peers whose links are up now, by name. The result does not change later."""
+        if self._linked is None:
+            self._linked = MappingProxyType({link.peer.name: link.peer for link in self.links()})
+        return self._linked
+
     def take(self, attempt: Attempt, cancel: Callable[[str], None]) -> PeerEntry:
         """Add an entry for this peer, which must not have one."""
         assert attempt.name not in self._peers, f"{attempt.name} has an attempt already"
@@ -72,7 +80,7 @@ class PeerTable:
 
     def mark_up(self, entry: PeerEntry, link: Link) -> None:
         assert self.holds(entry) and entry.link is None
-        entry.link = link
+        entry.link, self._linked = link, None
         entry.attempt = replace(entry.attempt, up=True)
 
     def free(self, entry: PeerEntry) -> bool:
@@ -81,6 +89,7 @@ class PeerTable:
             return False
         del self._peers[entry.name]
         if entry.link is not None:
+            self._linked = None
             self.forget(entry.name)  # so that the oldest loss comes first
             self._lost[entry.name] = entry.attempt.token
             if len(self._lost) > LOST_LIMIT:

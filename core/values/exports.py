@@ -53,6 +53,7 @@ class Exports:
     def __init__(self) -> None:
         self._things: dict[str, Any] = {}
         self._names: dict[Any, str] = {}
+        self._servers: dict[str, type[Any]] = {}
         self._factories: dict[type, Factory] = {}
         self._registered: dict[type, RegisteredType[Any]] = {}
 
@@ -115,6 +116,8 @@ class Exports:
         self._names[thing] = name
         if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
             self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)
+        if runs_as(thing) == "server":
+            self._servers |= {name: one for name, one in self._things.items() if one is thing}
 
     @property
     def exported(self) -> tuple[Any, ...]:
@@ -143,7 +146,7 @@ class Exports:
 
     def servers(self) -> dict[str, type[Any]]:
         """The exported server classes by name."""
-        return {name: thing for name, thing in self._things.items() if runs_as(thing) == "server"}
+        return self._servers.copy()
 
     def message_name(self, kind: type) -> str | None:
         """See `MessageTypes`."""

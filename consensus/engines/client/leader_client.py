@@ -122,7 +122,8 @@ class LeaderClient:
     def tick(self) -> None:
         """Must be called regularly, because a receipt may be lost, and the leader may change."""
         self._receipt_asked = self._received
-        self._send_waiting()
+        if self._waiting:
+            self._send_waiting()
 
     def _propose(self, leader: str, question: Propose) -> str | None:
         """If there are many proposals, send those of one turn of the loop together, at its end."""

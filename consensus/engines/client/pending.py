@@ -287,7 +287,8 @@ class ReadBarriers:
 
     def tick(self, now: float) -> None:
         """Fail the readers that are late. Repeat a request that was not answered."""
-        self._next = [reader for reader in self._next if not self._late(reader, now)]
+        if self._next:
+            self._next = [reader for reader in self._next if not self._late(reader, now)]
         current = self._round
         if current is not None:
             current.waiting = [reader for reader in current.waiting if not self._late(reader, now)]

@@ -63,7 +63,10 @@ class Detours:
 
     def look(self, replicas: Collection[str], now: float) -> list[str]:
         """Check all detours, and look for new ones. Returns the replicas to which messages may have been lost."""
-        linked = set(self._transport.linked())
+        linked = {self._name, *self._transport.linked()}
+        if not self._detours and not self._next and linked.issuperset(replicas):
+            return []
+        linked.remove(self._name)
         lost = []
         for peer, detour in list(self._detours.items()):
             if peer in linked:

@@ -81,6 +81,7 @@ class VoterAdmission:
         self._founders = () if plan.join_only or self.rejoins else tuple(sorted(plan.founders))
         self._fellows = [founder for founder in self._founders if founder != name]
         self._replica = replica
+        self._replicas: tuple[Configuration | None, frozenset[str]] = None, frozenset()  # with its nodes
         self._send = send
         self._linked = linked
         self._elsewhere = elsewhere
@@ -297,10 +298,12 @@ class VoterAdmission:
         others = (members.voters | members.outgoing) - {raft.id}
         return raft.id in members.members and self._name not in map(name_of, others)
 
-    def replicas(self) -> set[str]:
+    def replicas(self) -> frozenset[str]:
         """The nodes that have the log, as far as this one knows, or will found the cluster."""
-        members = self._replica.raft.configuration.members or self._known_voters
-        return set(map(name_of, members)) or set(self._founders)
+        configuration = self._replica.raft.configuration
+        if configuration is not self._replicas[0]:
+            self._replicas = configuration, frozenset(map(name_of, configuration.members))
+        return self._replicas[1] or frozenset(map(name_of, self._known_voters)) or frozenset(self._founders)
 
     def names(self) -> list[str]:
         """The nodes that vote, or will found the cluster."""
