@@ -15,7 +15,7 @@ from quorate.jepsen_like.checkers import check_evidence, served_during
 from quorate.jepsen_like.goals import declared
 from quorate.jepsen_like.history import Process
 from quorate.jepsen_like.record import RunRecord
-from quorate.jepsen_like.simulation import SimEvent, Simulation
+from quorate.jepsen_like.simulation import SimEvent, Simulation, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import WITNESS_S, RunContext, SimContext, carry_out, find_workload
 from quorate.presets import Preset, times_of
@@ -51,6 +51,7 @@ class _WorkloadBody(Body):
     def __init__(self, spec: RunSpec) -> None:
         self.name, self.spec, self.command = spec.workload, spec.settled(), spec.command()
         self._workload = workload = find_workload(spec.workload)()
+        workload.choose(Stream(spec.seed, "choices"))
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None

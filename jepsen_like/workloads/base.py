@@ -84,6 +84,10 @@ class Workload(ABC):
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         """Return operations for `time_s` seconds, about `rate` of them per second. Pure."""
 
+    def choose(self, stream: Stream) -> None:
+        """Make the choices that follow from the seed, such as `exports`. Called in a simulated run, before its nodes start."""
+        return
+
     def command(self, context: RunContext, node: str) -> Sequence[str]:
         """Return the program that runs on a real machine, with the placeholders of `--node-command`. Empty: a `Node`."""
         return ()
