@@ -18,7 +18,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from .fork_guard import FORK_GUARD
 from .lifelines import LIFELINES
@@ -256,6 +256,8 @@ class RealFile:
     async def sync(self) -> None:
         await _completion(self.start_sync)
 
+    plain_sync = sync  # see `sync_starter`
+
     def start_sync(self, done: Done) -> None:
         """Like `sync`, but without a task: in a later turn, the loop calls `done` with the error, or with None."""
         if self._fd < 0:
@@ -282,12 +284,10 @@ class RealFile:
 
 def sync_starter(file: File) -> Callable[[Done], None] | None:
     """The `start_sync` of a file, if that does all that its `sync` does. A user's wrapper, subclass or patch may do more."""
-    if type(file) is RealFile and getattr(file.sync, "__func__", None) is _OWN_SYNC:
-        return file.start_sync
+    plain_sync = vars(type(file)).get("plain_sync")
+    if plain_sync is not None and getattr(file.sync, "__func__", None) is plain_sync:
+        return cast("RealFile", file).start_sync
     return None
-
-
-_OWN_SYNC = RealFile.sync
 
 
 class RealDirectoryLock:
