@@ -12,6 +12,7 @@ import sqlite3
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Literal
 
 from quorate.core import SYNC_LIMIT_S, Clock, ConfigError, DirectoryLock, Entropy, File, sleep
@@ -207,6 +208,9 @@ class SimFile:
         self._require_open()
         version = self._inode.version
         await self._disk.reach_platter()
+        self._make_durable(version)
+
+    def _make_durable(self, version: int) -> None:
         self._disk.require_alive()
         try:
             self._disk.require_sound("sync", self._path)
@@ -225,6 +229,26 @@ class SimFile:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
         if operation is not None:
             self._disk.require_sound(operation, self._path)
+
+
+class _TimedFile(SimFile):
+    """A file of a disk with a clock. Like a real file, it can sync without a task, so the log takes the same way."""
+
+    plain_sync = SimFile.sync  # see `sync_starter`
+
+    def start_sync(self, done: Callable[[Exception | None], None]) -> None:
+        self._require_open()
+        self._disk.after_platter(partial(self._synced, self._inode.version, done))
+
+    def _synced(
+        self, version: int, done: Callable[[Exception | None], None], error: Exception | None = None
+    ) -> None:
+        if error is None:
+            try:
+                self._make_durable(version)
+            except OSError as failure:
+                error = failure
+        done(error)
 
 
 class SimLock:
@@ -432,7 +456,7 @@ class SimDisk:
             directory.change(_NameChange(name, entry))
         if isinstance(entry, _Directory):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
-        return SimFile(self, entry, path)
+        return (SimFile if self._clock is None else _TimedFile)(self, entry, path)
 
     async def create(self, path: str) -> File:
         file = self.open(path, create=True)
@@ -534,20 +558,33 @@ class SimDisk:
         """Wait as long as a sync takes: one turn of the loop, `latency_s`, or until `thaw`."""
         self._medium.syncs += 1
         if self._medium.frozen:
-            self._medium.delayed_syncs += 1
-            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._medium.frozen_syncs.append(future)
-            timer = self._clock.call_later(SYNC_LIMIT_S, _hangs, future) if self._clock is not None else None
-            try:
-                await future
-            finally:
-                if timer is not None:
-                    timer.cancel()
+            await self._thawed()
         elif self._medium.latency_s and self._clock is not None:
             self._medium.delayed_syncs += 1
             await sleep(self._clock, self._medium.latency_s)
         else:
             await asyncio.sleep(0)
+
+    def after_platter(self, reached: Callable[..., None]) -> None:
+        """Like `reach_platter`, on a disk with a clock: call `reached`, with an error if the disk hangs."""
+        assert self._clock is not None
+        medium = self._medium
+        medium.syncs += 1
+        if medium.frozen:
+            self._thawed().add_done_callback(lambda sync: reached(sync.exception()))
+        else:
+            medium.delayed_syncs += medium.latency_s > 0
+            self._clock.call_later(medium.latency_s, reached)
+
+    def _thawed(self) -> asyncio.Future[None]:
+        """Return a future for the end of a frozen sync."""
+        self._medium.delayed_syncs += 1
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._medium.frozen_syncs.append(future)
+        if self._clock is not None:
+            timer = self._clock.call_later(SYNC_LIMIT_S, _hangs, future)
+            future.add_done_callback(lambda _: timer.cancel())
+        return future
 
     def count_failure(self) -> None:
         """Count a call that failed because of a fault."""

@@ -9,9 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core import Disk
-from quorate.core.runtime.real_disk import RealDisk
+from quorate.core import SYNC_LIMIT_S, Disk
+from quorate.core.runtime.real_disk import RealDisk, sync_starter
+from quorate.jepsen_like.simulation import simulate
+from quorate.jepsen_like.simulation.clock import WorldClock
 from quorate.jepsen_like.simulation.disk import SimDisk
+from quorate.jepsen_like.simulation.loop import SimLoop
 from tests.support import SeededEntropy, run, turns
 
 SEEDS = range(60)
@@ -433,3 +436,44 @@ def test_a_flipped_bit_is_there_to_stay() -> None:
         assert read(disk.crash(SeededEntropy(1)), "x") == b"afc"
 
     run(main())
+
+
+def test_a_sync_without_a_task_covers_what_was_written_before_it_and_obeys_faults() -> None:
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, SimLoop)
+        disk = SimDisk(clock=WorldClock(loop))
+        disk.latency_s = 0.5
+        file = disk.open("a", create=True)
+        start = sync_starter(file)
+        assert start is not None
+        ended: list[tuple[float, Exception | None]] = []
+
+        def done(error: Exception | None) -> None:
+            ended.append((loop.now, error))
+
+        file.append(b"1")
+        start(done)
+        file.append(b"2")
+        await asyncio.sleep(1)
+        assert (ended.pop(), disk.durable_content("a")) == ((0.5, None), b"1")
+        disk.freeze()
+        start(done)
+        await asyncio.sleep(1)
+        assert not ended and disk.frozen_syncs() == 1
+        disk.thaw()
+        await asyncio.sleep(1)
+        assert (ended.pop(), disk.durable_content("a")) == ((2.0, None), b"12")
+        file.append(b"3")
+        disk.freeze()
+        start(done)
+        await asyncio.sleep(SYNC_LIMIT_S + 1)
+        assert "has not answered" in str(ended.pop()[1])
+        disk.thaw()
+        disk.fail("sync")
+        start(done)
+        await asyncio.sleep(1)
+        assert isinstance(ended.pop()[1], OSError) and disk.durable_content("a") == b"12"
+        assert not ended and disk.syncs == 4
+
+    simulate(main)
