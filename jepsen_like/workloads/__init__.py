@@ -28,6 +28,7 @@ from .messages import MessagesWorkload
 from .partitioned import PartitionedWorkload
 from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
+from .shapes import ShapesWorkload
 from .singletons import HandoffWorkload, SingletonsWorkload
 from .streams import StreamsWorkload
 
@@ -43,6 +44,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         PartitionedWorkload,
         DurableWorkload,
         KeyedWorkload,
+        ShapesWorkload,
         StreamsWorkload,
         RegisterWorkload,
         StoreWorkload,
@@ -96,6 +98,7 @@ __all__ = [
     "RegisterWorkload",
     "RegistryWorkload",
     "RunContext",
+    "ShapesWorkload",
     "SimContext",
     "SingletonsWorkload",
     "Skipped",

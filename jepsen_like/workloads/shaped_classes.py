@@ -1,0 +1,341 @@
+"""Turns a `Shape` into a class of singletons or entities, whose objects report what they do as `checkers/states.py` expects.
+
+The programs of one object take turns, by a lock. So none saves half of another's change, or a checkpoint that lacks another's.
+"""
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, ClassVar
+
+from quorate.core import QuorateError, reentrant
+from quorate.core.goals import reachable
+from quorate.jepsen_like.history import Completion
+from quorate.registry import Durable, Parked, Singleton, every, idempotent
+
+from .context import RunContext
+from .shape import Hook, Program, Shape, Step, Verb, method_name
+
+PERIOD_S = 1  # of `run` and of the job
+FAILURES = 0.25  # the share of the calls of a flaky hook that raise
+
+Books = dict[str, Any]  # "debits" and "credits", each a list of changes
+
+
+class Failure(Exception):
+    """What a shape raises on purpose."""
+
+
+class Witness:
+    """What the objects of one run share. No fault affects it. Once it is `calm`, hooks no longer raise."""
+
+    context: RunContext
+
+    def __init__(self) -> None:
+        self.numbers = itertools.count(1)  # of instances, changes and deletions
+        self.job_runs: dict[tuple[object, datetime | None], int] = {}  # the change of each, by name and time
+        self.calm = False
+
+
+class Shaped(Singleton[Any]):
+    """Carries out the programs of its `shape`. A subclass keeps the state."""
+
+    shape: ClassVar[Shape]
+    witness: ClassVar[Witness]
+
+    def __init__(self) -> None:
+        self._number = next(self.witness.numbers)
+        self._turn = asyncio.Lock()
+        self._started = self._midway = False
+        self._expiry: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def read(self) -> list[int]:
+        self._act("read")
+        self._show(start=False)
+        return list(self._books()["debits"])
+
+    # The state
+
+    def _books(self) -> Books:
+        raise NotImplementedError
+
+    def _enter(self, side: str, change: int) -> None:
+        raise NotImplementedError
+
+    async def _save(self) -> None:
+        raise NotImplementedError
+
+    async def _save_first(self, change: int) -> None:
+        raise NotImplementedError
+
+    # Reports
+
+    @property
+    def _owner(self) -> str:
+        return f"{self.witness.context.short(self.pid.node)}#{self._number}"
+
+    def _note(self, f: str, value: object) -> None:
+        self.witness.context.note("world", f, str(self.name), value)
+
+    def _act(self, what: str, **facts: object) -> None:
+        """Have an effect that only the owner may have. The first one shows the state with which this instance has started."""
+        if not self._started:
+            self._started = True
+            self._show(start=True)
+        self._note("effect", {"fence": self.fence, "owner": self._owner, "what": what, **facts})
+
+    def _show(self, *, start: bool) -> None:
+        self._note("state", {"owner": self._owner, **self._books(), "start": start})
+
+    # Programs
+
+    def _begin(self, what: str, program: Program) -> int:
+        change = next(self.witness.numbers)
+        self._act(what, change=change, message=not program.concurrent)
+        return change
+
+    def _called(self, number: int, id_: int | None) -> int:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        if id_ is not None:
+            self._note("applied", {"id": id_})
+        return self._begin(method_name(number), self.shape.methods[number])
+
+    async def _perform(self, program: Program, change: int) -> int:
+        await self._turn.acquire()
+        try:
+            for step in program.steps:
+                if (rest := self._take(step, change)) is not None:
+                    await rest
+                    self._act(f"after {step}")
+        finally:
+            if not self._midway:
+                self._turn.release()
+        return change
+
+    def _take(self, step: Step, change: int) -> Awaitable[object] | None:
+        """Take a step, and return what is left to await."""
+        match step.verb:
+            case Verb.DEBIT | Verb.CREDIT:
+                self._enter(f"{step.verb}s", change)
+                self._midway = step.verb is Verb.DEBIT
+            case Verb.WAIT:
+                return asyncio.sleep(step.seconds)
+            case Verb.SAVE:
+                return self._save()
+            case Verb.SAVE_FIRST:
+                return self._save_first(change)
+            case Verb.RAISE:
+                raise Failure(f"the change {change} fails")
+            case Verb.RETIRE:
+                return self._retire()
+            case Verb.RETIRE_WITHIN:
+                return self._retire_within(step.seconds)
+            case Verb.EXPIRE:
+                self._expiry = asyncio.create_task(self._expire(step.seconds))
+            case Verb.REMIND:
+                return self.set_reminder(getattr(self, "reminder"), after_s=step.seconds)  # noqa: B009 -- not of each class
+            case Verb.SPAWN:
+                assert self.shape.task is not None
+                self._tasks.add(task := asyncio.create_task(self._in_background("task", self.shape.task)))
+                task.add_done_callback(self._tasks.discard)
+        return None
+
+    async def _in_background(self, what: str, program: Program) -> None:
+        with suppress(QuorateError):
+            await self._perform(program, self._begin(what, program))
+
+    async def _retire(self) -> None:
+        context, value = self.witness.context, {"owner": self._owner, "guarded": self.shape.kind == "entity"}
+        invoked = context.invoke(f"retire/{next(self.witness.numbers)}", "delete", str(self.name), value)
+        outcome: Completion = "ok"
+        try:
+            await self.retire()
+        except asyncio.CancelledError:
+            context.complete(invoked, "info")
+            raise
+        except QuorateError:  # an entity is deleted in several writes, so any error may leave a part deleted
+            outcome = "info"
+        context.complete(invoked, outcome)
+
+    async def _retire_within(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._retire()
+
+    async def _expire(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        await self._retire()
+
+    # What `class_of` makes the hooks of
+
+    def _may_fail(self, hook: Hook | None) -> None:
+        if hook and hook.flaky and not self.witness.calm and self.witness.context.stream.chance(FAILURES):
+            raise Failure("the hook fails")
+
+    def _take_over(self, state: Books | None) -> None:
+        self._may_fail(self.shape.take_over)
+        self._act("take over")
+
+    async def _run(self) -> None:
+        assert self.shape.run is not None
+        while True:
+            await asyncio.sleep(PERIOD_S)
+            await self._in_background("run", self.shape.run)
+
+    async def _remember(self) -> None:
+        assert self.shape.reminder is not None
+        await self._perform(self.shape.reminder, self._begin("reminder", self.shape.reminder))
+
+    async def _do_job(self, at: datetime) -> None:
+        assert self.shape.job is not None
+        runs = self.witness.job_runs
+        for status in await self.node.jobs.list(self.name) if self.shape.durable else ():
+            if status.last_result == "ok" and (done := runs.pop((status.singleton, status.last_at), None)):
+                self.witness.context.note("world", "saved", str(status.singleton), [done])
+        runs[self.name, at] = change = self._begin("job", self.shape.job)
+        await self._perform(self.shape.job, change)
+
+    def _terminate(self, reason: object) -> Awaitable[None] | None:
+        self._may_fail(self.shape.terminate)
+        return None
+
+
+class ShapedDurable(Shaped, Durable):
+    """Keeps each side in a table, by place, so that a change can be there twice."""
+
+    def _books(self) -> Books:
+        return {side: list(self.state[side].values()) for side in ("debits", "credits")}
+
+    def _enter(self, side: str, change: int) -> None:
+        self.state[side][len(self.state[side])] = change
+
+    async def _save(self) -> None:
+        changes = self._books()["debits"]
+        reachable("shapes: a save begins")
+        await self.state.save()
+        self._note("saved", changes)
+
+
+class ShapedWithCheckpoints(Shaped):
+    """Keeps both sides in its memory."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._memory: Books = {"debits": [], "credits": []}
+
+    def _books(self) -> Books:
+        return {side: list(changes) for side, changes in self._memory.items()}
+
+    def _enter(self, side: str, change: int) -> None:
+        self._memory[side].append(change)
+
+    async def _save(self) -> None:
+        await self._checkpoint(self._books())
+
+    async def _save_first(self, change: int) -> None:
+        await self._checkpoint({side: [*changes, change] for side, changes in self._memory.items()})
+        for side in self._memory:
+            self._enter(side, change)
+
+    async def _checkpoint(self, books: Books) -> None:
+        reachable("shapes: a checkpoint begins")
+        await self.checkpoint(books)
+        self._note("saved", books["debits"])
+
+    def _take_over(self, state: Books | None) -> None:
+        self._memory = {side: list(_side(state, side)) for side in self._memory}
+        super()._take_over(state)
+
+    def _hand_over(self) -> Books:
+        self._may_fail(self.shape.hand_over)
+        self._note("handed", self._memory["debits"])
+        return (
+            {**self._books(), "padding": bytes(self.shape.padding_bytes)}
+            if self.shape.padding_bytes
+            else self._books()
+        )
+
+    async def _reconcile(self, parked: Parked[Books]) -> None:
+        """Merges what the earlier owner has added to the base. Of an interrupted state, it takes only whole changes."""
+        assert self.shape.reconcile is not None
+        await asyncio.sleep(self.shape.reconcile.wait_s or 0)
+        async with self._turn:
+            self._act("reconcile")
+            for side in self._memory:
+                for change in _side(parked.state, "credits" if parked.interrupted else side):
+                    if change not in _side(parked.base, side):
+                        self._enter(side, change)
+            self._may_fail(self.shape.reconcile)
+            await self._save()
+
+    def _terminate(self, reason: object) -> Awaitable[None] | None:
+        """The `async def` makes a last checkpoint, unless it has half of a change."""
+        super()._terminate(reason)
+        return self._save_last() if self.shape.terminate and self.shape.terminate.wait_s is not None else None
+
+    async def _save_last(self) -> None:
+        if not self._midway and not self._turn.locked():
+            with suppress(QuorateError):
+                await self._save()
+
+
+def _side(books: Books | None, side: str) -> Iterable[int]:
+    return () if books is None else books[side]  # type: ignore[no-any-return]
+
+
+def class_of(shape: Shape, name: str, witness: Witness) -> type[Shaped]:
+    """Return a new class with this shape."""
+    base = ShapedDurable if shape.durable else ShapedWithCheckpoints
+    members: dict[str, Any] = {method_name(n): _method(n, program) for n, program in enumerate(shape.methods)}
+    for hook in ("take_over", "hand_over", "terminate"):
+        if (form := getattr(shape, hook)) is not None:
+            members[hook] = _hook(form, getattr(base, f"_{hook}"))
+    if shape.reconcile is not None:
+        members["reconcile"] = ShapedWithCheckpoints._reconcile
+    if shape.run is not None:
+        members["run"] = Shaped._run
+
+    async def job(self: Shaped, at: datetime) -> None:
+        await self._do_job(at)
+
+    async def reminder(self: Shaped) -> None:
+        await self._remember()
+
+    if shape.job is not None:
+        members["job"] = every(PERIOD_S, missed=shape.missed)(job)
+    if shape.reminder is not None:
+        members["reminder"] = reminder
+    settings = {"partitioned": shape.kind == "partitioned singleton", "idle_after_s": shape.idle_after_s}
+    own = {"__module__": __name__, "shape": shape, "witness": witness}
+    return type(name, (base,), members | settings | own)
+
+
+def _method(number: int, program: Program) -> Callable[..., Any]:
+    """The method returns the number of its change. It reports an `id_` as applied."""
+
+    def plain(self: Shaped, id_: int | None) -> int:
+        change = self._called(number, id_)
+        for step in program.steps:
+            self._take(step, change)
+        return change
+
+    async def awaiting(self: Shaped, id_: int | None) -> int:
+        return await self._perform(program, self._called(number, id_))
+
+    method: Any = awaiting if program.awaits else plain
+    method.__name__ = method.__qualname__ = method_name(number)
+    method = reentrant(method) if program.concurrent else method
+    return idempotent(method) if program.idempotent else method  # type: ignore[no-any-return]
+
+
+def _hook(form: Hook, body: Callable[..., Any]) -> Callable[..., Any]:
+    async def awaiting(self: Shaped, *args: object) -> object:
+        await asyncio.sleep(form.wait_s or 0)
+        result = body(self, *args)
+        return await result if asyncio.iscoroutine(result) else result
+
+    return body if form.wait_s is None else awaiting
