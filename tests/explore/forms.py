@@ -4,15 +4,17 @@ The search keeps only forms, and runs each step on objects rebuilt from them. So
 field would be missing from the rebuilt object. An object whose content is out of sight raises `TypeError`.
 
 The order of a dictionary counts, because code can see it. The order of a set does not. If two places hold the same mutable
-object, they do so in the copy too. An object that hashes by value has no identity. Functions, classes and members of
-enums stand for themselves.
+object, they do so in the copy too. An object that hashes by value has no identity. Classes, members of enums and
+the functions of modules stand for themselves. A closure or a bound method includes what it refers to.
 """
 
-from collections import OrderedDict, defaultdict, deque
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Hashable
+from copy import copy
 from enum import Enum
 from functools import cache, partial
-from types import BuiltinFunctionType, FunctionType, MethodType
+from types import BuiltinFunctionType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 _PLAIN = frozenset({type(None), int, float, str, bytes})
@@ -35,7 +37,12 @@ def _freeze(thing: Any, seen: dict[int, int]) -> Any:
     if kind in _PLAIN:
         return thing
     shape, slots, has_identity = _layout(kind)
-    if shape == "atom":
+    if shape == "function" and "<locals>" in thing.__code__.co_qualname:
+        inner = thing.__defaults__, thing.__closure__, thing.__kwdefaults__
+        return (kind, thing.__code__, thing.__globals__["__name__"], _freeze(inner, seen))
+    if shape == "built-in" and not isinstance(thing.__self__, ModuleType | None):
+        return (kind, thing.__name__, _freeze(thing.__self__, seen))
+    if shape in ("atom", "function", "built-in"):
         return (_ITSELF, kind, thing)  # with its class, because True == 1
     if has_identity:
         if id(thing) in seen:
@@ -59,6 +66,10 @@ def _freeze(thing: Any, seen: dict[int, int]) -> Any:
         return (kind, members)
     if shape == "method":
         return (kind, thing.__func__, _freeze(thing.__self__, seen))
+    if shape == "cell":
+        return (kind, _UNSET if thing == CellType() else _freeze(thing.cell_contents, seen))
+    if shape == "iterator":
+        return (kind, _freeze(tuple(copy(thing)), seen))
     if shape == "partial":
         return (kind, *[_freeze(part, seen) for part in (thing.func, thing.args, thing.keywords)])
     return (kind, _freeze(thing.args, seen), _freeze(vars(thing), seen))
@@ -77,6 +88,15 @@ def _thaw(form: Any, made: list[Any]) -> Any:
         return tuple.__new__(kind, [_thaw(item, made) for item in form[2:]])
     if shape == "method":
         return MethodType(form[1], _thaw(form[2], made))
+    if shape == "built-in":
+        return getattr(_thaw(form[2], made), form[1])
+    if shape == "function":
+        defaults, cells, keywords = _thaw(form[3], made)
+        closure = FunctionType(form[1], vars(sys.modules[form[2]]), None, defaults, cells)
+        closure.__kwdefaults__ = keywords
+        return closure
+    if shape == "iterator":
+        return iter(_thaw(form[1], made))
     if shape == "partial":
         function, args, keywords = [_thaw(part, made) for part in form[1:]]
         return partial(function, *args, **keywords)
@@ -103,6 +123,8 @@ def _thaw(form: Any, made: list[Any]) -> Any:
         for at in range(2, len(form), 2):
             key = _thaw(form[at], made)
             thing[key] = _thaw(form[at + 1], made)
+    elif shape == "cell" and form[1] is not _UNSET:
+        thing.cell_contents = _thaw(form[1], made)
     elif shape == "error":
         thing.args = _thaw(form[1], made)
         thing.__dict__ = _thaw(form[2], made)
@@ -112,13 +134,19 @@ def _thaw(form: Any, made: list[Any]) -> Any:
 @cache
 def _layout(kind: type) -> tuple[str, tuple[str, ...], bool]:
     """How instances of a class are taken apart, their slots, and whether they have an identity."""
-    if issubclass(kind, bool | range | Enum | type | FunctionType | BuiltinFunctionType):
+    if issubclass(kind, bool | range | Enum | type):
         return "atom", (), False
+    if kind in (FunctionType, BuiltinFunctionType):
+        return "function" if kind is FunctionType else "built-in", (), False
+    if kind is CellType:
+        return "cell", (), True
+    if kind is type(iter(())):
+        return "iterator", (), False
     if issubclass(kind, tuple) and not kind.__dictoffset__:
         return "tuple", (), False
     if kind in (list, deque, bytearray):
         return "list", (), True
-    if kind in (dict, defaultdict, OrderedDict):
+    if kind in (dict, defaultdict, OrderedDict, Counter):
         return "dict", (), True
     if kind in (set, frozenset):
         return "set", (), kind is set

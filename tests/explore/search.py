@@ -209,33 +209,39 @@ class _Search:
         state, faults = visits[at][:2]
         may_fail, mail, quiet = faults < self._world.faults, state[_MAIL], True
         found = None
+        moves: list[tuple[int | None, Step, _Memo]] = []
+        idle: list[tuple[int | None, Step, _Memo]] = []
         for message, source in self._sources.get(mail) or self._find_sources(mail):
             offered = recall(source, state)
             if offered.violation:
                 return at, offered.violation
             for step, action in offered.moves:
-                if step.fault and not may_fail:
-                    continue
-                self._steps += 1
-                outcome = recall(action, state)
-                if outcome.beyond:
-                    self._cut += 1
-                    quiet = quiet and step.optional
-                    continue
-                numbers = list(state)
-                for place, number in outcome.writes:
-                    numbers[place] = number
-                taken = None if step.repeats else message
-                if taken is not None or outcome.sent or outcome.drops:
-                    numbers[_MAIL] = self._next_mail(mail, taken, outcome)
-                after, spent = tuple(numbers), faults + step.fault
-                if quiet and not step.optional and (after != state or outcome.violation):
-                    quiet = False
-                if outcome.violation or fewest.get(after, spent + 1) > spent:
-                    fewest[after] = spent
-                    visits.append((after, spent, at, step, outcome))
-                    if violation := outcome.violation or recall(self._check, after).violation:
-                        found = found or (len(visits) - 1, violation)
+                if may_fail or not step.fault:
+                    (idle if step.idle else moves).append((message, step, action))
+        busy = False
+        for message, step, action in moves + idle:
+            if step.idle and busy:
+                break
+            self._steps += 1
+            outcome = recall(action, state)
+            if outcome.beyond:
+                self._cut += 1
+                quiet, busy = quiet and step.optional, busy or not (step.optional or step.idle)
+                continue
+            numbers = list(state)
+            for place, number in outcome.writes:
+                numbers[place] = number
+            taken = None if step.repeats else message
+            if taken is not None or outcome.sent or outcome.drops:
+                numbers[_MAIL] = self._next_mail(mail, taken, outcome)
+            after, spent = tuple(numbers), faults + step.fault
+            if not step.optional and (after != state or outcome.violation):
+                quiet, busy = False, busy or not step.idle
+            if outcome.violation or fewest.get(after, spent + 1) > spent:
+                fewest[after] = spent
+                visits.append((after, spent, at, step, outcome))
+                if violation := outcome.violation or recall(self._check, after).violation:
+                    found = found or (len(visits) - 1, violation)
         if quiet:
             self._quiet += 1
             if violation := recall(self._check_quiet, state).violation:

@@ -106,6 +106,18 @@ def test_a_state_is_searched_again_with_more_faults_left() -> None:
     assert (result.story, result.cut) == (("climb", "climb", "jump (a fault)"), 1)
 
 
+class Reminders(Payments):
+    def steps(self, state: State, part: str) -> Iterator[Step]:
+        yield from super().steps(state, part)
+        if part == "coins":
+            yield Step("the bank counts", self.check_quiet, idle=True)
+
+
+def test_an_idle_step_waits_until_nothing_else_has_to_happen() -> None:
+    assert explore(Reminders()).passed
+    assert "the bank counts" in explore(Reminders(faults=1, loses=True)).story
+
+
 @dataclass(slots=True)
 class Slotted:
     hidden: Any = field(compare=False, repr=False)
@@ -132,8 +144,17 @@ def test_forms_differ_if_anything_that_code_can_see_differs() -> None:
     assert freeze({0, 8}) == freeze({8, 0})
 
 
+def test_closures_and_bound_methods_are_copied_with_what_they_refer_to() -> None:
+    items = [1]
+    form = freeze((items, items.append, lambda: len(items)))
+    copied, append, count = thaw(form)
+    append(2)
+    assert (items, copied, count()) == ([1], [1, 2], 2)
+    assert freeze((copied, append, count)) != form
+
+
 @pytest.mark.parametrize(
-    "opaque", [threading.Lock(), iter([1]), object()], ids=["lock", "iterator", "object"]
+    "opaque", [threading.Lock(), (n for n in [1]), object()], ids=["lock", "generator", "object"]
 )
 def test_an_object_with_hidden_content_is_refused(opaque: object) -> None:
     with pytest.raises(TypeError, match="cannot see"):

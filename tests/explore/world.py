@@ -51,10 +51,11 @@ class Step:
 
     `action` is a function or a method of the world, never a closure. It gets copies of `args`. A `fault` uses up one of
     the world's `faults`. A fault or an `optional` step may never happen, so a state with no other steps is quiet.
+    An `idle` step, such as a long timer, happens only where the state would otherwise be quiet.
     A step from `World.arrivals` takes its message out of flight, unless it `repeats`.
     """
 
-    __slots__ = ("action", "args", "fault", "optional", "repeats", "says")
+    __slots__ = ("action", "args", "fault", "idle", "optional", "repeats", "says")
 
     def __init__(
         self,
@@ -63,9 +64,11 @@ class Step:
         *args: object,
         fault: bool = False,
         optional: bool = False,
+        idle: bool = False,
         repeats: bool = False,
     ) -> None:
         assert getattr(action, "__closure__", None) is None or hasattr(action, "__self__"), "a closure"
+        self.idle = idle
         self.says, self.action, self.args = says, action, args
         self.fault, self.optional, self.repeats = fault, optional or fault, repeats
 
