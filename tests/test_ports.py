@@ -24,6 +24,7 @@ REAL_RUNTIME = {
     "core/discovery/kubernetes.py",
     "core/discovery/multicast.py",
     "quorate/shared_metrics.py",  # its files are for the other processes of a web server
+    "jepsen_like/marks.py",  # it reads the library's source
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",
     "consensus/engines/sql/postgres_connector.py",

@@ -120,7 +120,7 @@ class Listener:
 
 
 EventKind = Literal[
-    "started", "ready", "failed", "refused", "stopped", "killed", "crashed", "paused", "resumed"
+    "started", "ready", "failed", "refused", "closing", "stopped", "killed", "crashed", "paused", "resumed"
 ]
 
 
@@ -144,7 +144,7 @@ class Boot:
     node: Node
     task: asyncio.Task[None] | None = None
     ready: bool = False
-    work: dict[asyncio.Future[Any], None] = field(default_factory=dict)
+    work: dict[asyncio.Future[Any], asyncio.Task[Any]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)

@@ -261,8 +261,7 @@ class Simulation:
             work.close()
             raise NodeIsDown(f"{name} is not running")
         outside: asyncio.Future[T] = self.loop.create_future()
-        boot.work[outside] = None
-        task = self.loop.create_task(work, context=boot.group.context.copy())
+        task = boot.work[outside] = self.loop.create_task(work, context=boot.group.context.copy())
 
         def done(task: asyncio.Task[T]) -> None:
             boot.work.pop(outside, None)
@@ -356,8 +355,12 @@ class Simulation:
             self._run(machine, boot), context=group.context.copy(), name=f"node {name}"
         )
 
-    async def stop(self, name: str, *, drain_s: float | None = 30.0) -> None:
-        """Stop the process, as SIGTERM does: drain (unless None), then close. Raises `NodeIsDown`, `NodeDied`."""
+    async def stop(self, name: str, *, drain_s: float | None = 30.0, cancel: bool = False) -> None:
+        """Stop the process, as SIGTERM does: drain (unless None), then close. Raises `NodeIsDown`, `NodeDied`.
+
+        With `cancel`, the program stops using the node before it closes it: the node is no longer ready, the work of `start`
+        is cancelled and raises `NodeDied`, and there is an event "closing".
+        """
         machine = self._running(name)
         boot = machine.boot
         assert boot is not None
@@ -367,6 +370,8 @@ class Simulation:
         async def close() -> None:
             if drain_s is not None:
                 await boot.node.drain(drain_s)
+            if cancel:
+                self._cancel_work(name, boot)
             await boot.node.close()
 
         await self.start(name, close())
@@ -608,6 +613,15 @@ class Simulation:
                     self.restart(machine.name)
 
         self.loop.call_soon(gone, context=self.network.world)
+
+    def _cancel_work(self, name: str, boot: Boot) -> None:
+        boot.ready = False
+        for outside, task in boot.work.items():
+            if task is not asyncio.current_task() and not task.done() and not outside.done():
+                task.cancel()
+                outside.set_exception(NodeDied(f"{name} was stopped before the work was done"))
+                outside.exception()  # mark it as retrieved, because the caller need not await it
+        self._tell("closing", name)
 
     def _end_boot(self, machine: Machine, why: str) -> None:
         boot, machine.boot = machine.boot, None

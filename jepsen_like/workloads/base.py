@@ -73,6 +73,8 @@ class Workload(ABC):
     untouched: ClassVar[tuple[str, ...]] = ()
     excuses_losses: ClassVar[bool] = False
     """Whether `check` allows for a lost end of the log (`losses.py`). Only then does "all" simulate that fault."""
+    moments: ClassVar[tuple[str, ...]] = ()
+    """Names that code on the nodes passes to `reachable`. Simulated plans aim some faults at the node that does so."""
     simulated_only: ClassVar[bool] = False
     real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True

@@ -168,7 +168,7 @@ class MessagesWorkload(Workload):
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
         if (
-            event.kind in ("killed", "crashed", "failed", "refused", "stopped")
+            event.kind in ("killed", "crashed", "failed", "refused", "closing", "stopped")
             and event.node in self._serials
         ):
             creation, actor, _ = self._serials[event.node]

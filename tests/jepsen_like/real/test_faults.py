@@ -96,7 +96,7 @@ def test_what_cannot_be_done_is_an_error_before_the_run(
 
 
 def test_the_simulation_refuses_the_faults_of_real_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["jepsen", "sim", "--faults", "restart"]) == 254
+    assert main(["jepsen", "sim", "--faults", "link-loss"]) == 254
     assert "use `quorate jepsen run`" in capsys.readouterr().err
 
 
