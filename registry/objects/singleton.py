@@ -543,10 +543,10 @@ async def _reconcile(
 
 
 def begin(server: Singleton[Any], state: object, control: ProcessControl) -> Awaitable[None]:
-    """Call `take_over`. No further line of it runs once the gate of the process is closed."""
+    """Return the steps of a start, which call `take_over`. Await them `gated`."""
     if control.dependents is not None:
         control.dependents.allow()
-    return gated(_take_over(server, state, control), control)
+    return _take_over(server, state, control)
 
 
 async def _take_over(server: Singleton[Any], state: object, control: ProcessControl) -> None:

@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
-from inspect import isawaitable
+from functools import partial
+from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
 from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
@@ -173,7 +174,7 @@ class Activation:
             self._failed(error)
             return None
         if steps is not None and isawaitable(steps):
-            return self._taking(gated(self._rest_of_start(steps), control))
+            return self._taking(steps, lambda _: gated(self._rest_of_start(steps), control))
         self._forget_tasks_that_ended()
         return None
 
@@ -188,16 +189,21 @@ class Activation:
 
     def take_over(self, state: object) -> "asyncio.Future[Any]":
         """Begin with a state, or go on with the one that it has handed over."""
-        assert self.server is not None and self.control is not None
-        return self._taking(begin(self.server, state, self.control))
+        control = self.control
+        assert self.server is not None and control is not None
+        steps = begin(self.server, state, control)
+        return self._taking(steps, lambda _: gated(steps, control))
 
-    def _taking(self, steps: Awaitable[object]) -> "asyncio.Future[Any]":
+    def _taking(self, steps: Awaitable[object], run: Callable[[Any], object]) -> "asyncio.Future[Any]":
+        """Have the process call `run`, which awaits `steps`."""
         assert self.control is not None
-        taking = self.control.submit(lambda _: steps)
-        taking.add_done_callback(self._taken, context=Context())
+        taking = self.control.submit(run)
+        taking.add_done_callback(partial(self._taken, steps), context=Context())
         return taking
 
-    def _taken(self, taking: "asyncio.Future[Any]") -> None:
+    def _taken(self, steps: Awaitable[object], taking: "asyncio.Future[Any]") -> None:
+        if iscoroutine(steps) and getcoroutinestate(steps) == CORO_CREATED:  # the process has ended first
+            steps.close()
         error = None if taking.cancelled() else taking.exception()
         if error is None:
             self._began()
