@@ -5,7 +5,7 @@ others entities.
 
 What must hold, besides all of the singletons workload: each key has one effect. Every reply to a key, also one long afterwards from
 another owner, is the place of that effect. No call ends with an unknown outcome before its own deadline, unless
-its own node stops.
+its own node stops. One ledger saves in the middle of its method, and may crash then: a call that is partly done has its effect.
 """
 
 from collections.abc import Mapping
@@ -16,14 +16,14 @@ from quorate.core import CallError, CallTimeout, Ref
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Durable, SingletonStatus
+from quorate.registry import Durable, PartlyDone, SingletonStatus
 
 from .base import PlannedOp, on_all
 from .context import Outcome, RunContext
 from .entities import KEYS, EntityWithoutHandOver
 from .singletons import MIDWAY_S, Ledger, SingletonsWorkload
 
-SINGLETON = "ledger/0"
+CRASH_EVERY = 13  # ids
 CALL_S = 6.0  # long enough for a takeover, so that most calls are repeated to their end
 ASKED_AGAIN = 40  # keys at the end, of all ages
 
@@ -40,6 +40,18 @@ class KeyedLedger(EntityWithoutHandOver, Durable):
         self.state["ids"][len(ids)] = ids[-1]
 
 
+class LedgerThatSaves(KeyedLedger):
+    """Saves each id before it replies, and crashes in between for some."""
+
+    async def keep(self, ids: list[int]) -> None:
+        self.state["ids"][len(ids)] = ids[-1]
+        await self.state.save()
+        await self.context.sleep(MIDWAY_S)
+        if ids[-1] % CRASH_EVERY == 0:
+            self.node.exit(self.pid, "kill")
+            await self.context.sleep(MIDWAY_S)
+
+
 class KeyedWorkload(SingletonsWorkload):
     """The workload that the module docstring describes."""
 
@@ -47,26 +59,32 @@ class KeyedWorkload(SingletonsWorkload):
     doc = "calls with a key to Durable objects; each key has one effect and one reply"
     excuses_losses = False
     ledger: ClassVar[type[Ledger]] = KeyedLedger
-    keys: ClassVar[tuple[str, ...]] = (SINGLETON, *KEYS[:3])
-    others: ClassVar[Mapping[str, type[Ledger]]] = {}
+    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3])
+    others: ClassVar[Mapping[str, type[Ledger]]] = {"ledger/4": LedgerThatSaves}
+    singletons: ClassVar[tuple[str, ...]] = ("ledger/0",)  # the other ledgers are entities
+    unkeyed: ClassVar[tuple[str, ...]] = ()  # ledgers whose calls have no key
     moves = 0.06
 
     async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:
-        if key == SINGLETON:
+        if key in self.singletons:
             return await super().find(node, key, timeout_s)
         return node.entity(self._kinds[key], key)
 
     def owned_as(self, node: Node, key: str) -> object:
-        return key if key == SINGLETON else node.singletons.partition_of(self._kinds[key], key)
+        return key if key in self.singletons else node.singletons.partition_of(self._kinds[key], key)
 
     def statuses(self, node: Node) -> list[SingletonStatus]:
         return [*node.singletons.status(), *node.singletons.partitions()]
 
     async def _enter(self, node: Node, op: PlannedOp) -> Outcome:
+        if op.key in self.unkeyed:
+            return await super()._enter(node, op)
         ref, clock, id_ = await self.find(node, op.key, CALL_S), node.runtime.clock, op.value["id"]
         deadline = clock.monotonic() + CALL_S
         try:
             count = await ref.once(id_).within(CALL_S).call(self._kinds[op.key].enter, id_)
+        except PartlyDone:
+            return "info", {**op.value, "partly": True}
         except CallError as error:
             value = {**op.value, "error": type(error).__name__}
             if error.outcome == "no":
@@ -78,13 +96,14 @@ class KeyedWorkload(SingletonsWorkload):
 
     async def settle(self, context: RunContext) -> None:
         await super().settle(context)
-        entered = [[op.key, id_] for op in context.history.notes("final") for id_ in op.value if id_ > 0]
+        finals = [op for op in context.history.notes("final") if op.key not in self.unkeyed]
+        entered = [[op.key, id_] for op in finals for id_ in op.value if id_ > 0]
         some = entered[:: 1 + len(entered) // ASKED_AGAIN]
         await on_all(context, self._ask_again, some)
 
     async def _ask_again(self, context: RunContext, node: str, entered: list[tuple[str, int]]) -> None:
         for key, id_ in entered[context.nodes.index(node) :: len(context.nodes)]:
-            with suppress(CallTimeout):
+            with suppress(CallTimeout, PartlyDone):
                 ref = await self.find(context.node(node), key, CALL_S)
                 count = await ref.once(id_).within(CALL_S).call(self._kinds[key].enter, id_)
                 context.note("witness", "again", key, {"id": id_, "count": count})
@@ -94,6 +113,7 @@ class KeyedWorkload(SingletonsWorkload):
         history = context.history
         final = {op.key: op.value for op in history.notes("final")}
         ends = [op for op in history if op.f in ("act", "again") and isinstance(op.value, dict)]
+        ends = [op for op in ends if op.key not in self.unkeyed]
         replies = [op for op in ends if "count" in op.value and op.key in final]
         problems = [
             f"{op.key}: the key {op.value['id']} got the reply {op.value['count']}, which is not the place of its effect (entry {op.index})"
@@ -104,6 +124,11 @@ class KeyedWorkload(SingletonsWorkload):
             f"{op.key}: the key {op.value['id']} had an unknown outcome before its deadline: {op.value['early']} (entry {op.index})"
             for op in ends
             if "early" in op.value
+        ]
+        problems += [
+            f"{op.key}: the key {op.value['id']} was called partly done, but has no effect (entry {op.index})"
+            for op in ends
+            if "partly" in op.value and op.key in final and op.value["id"] not in final[op.key]
         ]
         told = f"{len(replies):,} replies name the one effect of their key"
         return [*verdicts, judge("keys", problems, len(replies), told)], windows

@@ -2,13 +2,16 @@
 
 A notebook keeps its ids only in memory. It sometimes fails to take over, and may take some time to reconcile. Nodes are
 cut off and paused, but their processes do not die. So after all moves, lost sessions and failed starts, each
-acknowledged id must be in its notebook exactly once at the end.
+acknowledged id must be in its notebook exactly once at the end. A simulated run ends with an `Absence`.
 """
 
 from typing import Any, ClassVar
 
+from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.verdict import Verdict
 from quorate.registry import Parked
 
+from .absence import Absence, check_absence
 from .context import RunContext
 from .singletons import KEYS, PADDING, Ledger, SingletonsWorkload
 
@@ -49,6 +52,16 @@ class MemoryWorkload(SingletonsWorkload):
     ledger = Notebook
     keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.exports = (*self.exports, *Absence.exports)
+
     async def settle(self, context: RunContext) -> None:
         await context.sleep(SETTLE_S)
         await super().settle(context)
+        if not context.real:
+            await Absence(context).play()
+
+    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
+        verdicts, windows = super().check(context)
+        return [*verdicts, *check_absence(context.history)], windows
