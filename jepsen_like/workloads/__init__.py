@@ -25,11 +25,13 @@ from .jobs import JobsWorkload
 from .keyed import KeyedWorkload
 from .memory import MemoryWorkload
 from .messages import MessagesWorkload
+from .operated import OperatedWorkload
 from .partitioned import PartitionedWorkload
 from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
 from .shapes import ShapesWorkload
 from .singletons import HandoffWorkload, SingletonsWorkload
+from .stores import StoresWorkload
 from .streams import StreamsWorkload
 
 WORKLOADS: dict[str, type[Workload]] = {
@@ -44,6 +46,8 @@ WORKLOADS: dict[str, type[Workload]] = {
         PartitionedWorkload,
         DurableWorkload,
         KeyedWorkload,
+        StoresWorkload,
+        OperatedWorkload,
         ShapesWorkload,
         StreamsWorkload,
         RegisterWorkload,
@@ -92,6 +96,7 @@ __all__ = [
     "JobsWorkload",
     "MemoryWorkload",
     "MessagesWorkload",
+    "OperatedWorkload",
     "Outcome",
     "PartitionedWorkload",
     "PlannedOp",
@@ -103,6 +108,7 @@ __all__ = [
     "SingletonsWorkload",
     "Skipped",
     "StoreWorkload",
+    "StoresWorkload",
     "StreamsWorkload",
     "Workload",
     "carry_out",
