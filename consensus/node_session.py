@@ -7,6 +7,7 @@ subscribers. It notifies them only from `settle`, which an engine calls from the
 from collections.abc import Callable
 
 from quorate.core import Clock
+from quorate.core.goals import reachable
 
 from .sessions import HolderSession
 from .store import NO_SESSION
@@ -88,6 +89,7 @@ class NodeSession:
     def _ran_out(self) -> None:
         """Let the holder give the session up for good, and have the loss reported."""
         if not self._holder.valid(self._clock.monotonic()) and self._told != NO_SESSION:
+            reachable("session: a node finds that its session has run out")
             self._lapsed()
 
     def _believed(self) -> int:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from quorate.core import Clock, Entropy, Timer, sleep
+from quorate.core.goals import reachable
 
 from .errors import StoreError
 from .node_session import NodeSession
@@ -193,6 +194,7 @@ class SessionKeeper:
             return
         if outcome.opened is not None and session == self._last_session:
             self._lifetime_s = lifetime_s
+            reachable("session: slow keepalives get a session more time")
             self._holder.prolonged(outcome.opened)
 
     async def _close_last(self) -> None:
@@ -203,6 +205,7 @@ class SessionKeeper:
         session, now = self._last_session, self._clock.monotonic()
         # After a start, this node's copy of the store may be too old to have the session.
         if session != NO_SESSION and (self._is_new or self._exists(session)):
+            reachable("session: a node closes its last session")
             # Its users may still be cleaning up.
             await sleep(self._clock, max(0.0, self._holder.lasts_s(session, now)))
             with suppress(StoreError):
@@ -229,7 +232,8 @@ class SessionKeeper:
             if now >= first_sent_at + self._timing.keepalive_s:  # much of its time has passed already
                 self._send_keepalive(now)
             self._settle()
-        # Otherwise, it was too late to rely on it. It is closed before the next one is opened.
+        else:  # it is closed before the next one is opened
+            reachable("session: a session was opened too late to rely on it")
 
     def _open_command(self, lifetime_s: float) -> bytes:
         holder, nonce = self._identity, self._entropy.token(NONCE_BYTES)

@@ -13,6 +13,8 @@ is still in progress; the earlier one then makes the log durable only up to thes
 from collections import deque
 from collections.abc import Sequence
 
+from quorate.core.goals import reachable
+
 from .log import Log
 from .membership import Membership, configurations_in, encode_configuration
 from .messages import AppendReply, Message
@@ -59,6 +61,8 @@ class Journal:
         self.membership = Membership(base, snapshot.meta.configuration if snapshot else configuration)
         if base < self.log.last_index:
             self.membership.add(configurations_in(self.log.batch(base + 1, self.log.last_index), base + 1))
+        if self.membership.current.outgoing:
+            reachable("raft: a node starts in a change of voters")
         self.commit_index = base  # not kept on disk: the next leader sends it
         self.durable_index = self.log.last_index
         self.durable_term = self.term
@@ -137,6 +141,9 @@ class Journal:
         assert first_index > self.commit_index, f"entry {first_index} is committed and would change"
         configurations = configurations_in(batch, first_index)
         if first_index <= self.log.last_index:
+            reachable("raft: a follower drops entries that conflict with the leader's")
+            if first_index <= self.membership.index:
+                reachable("raft: a follower drops a change of voters")
             self.log.truncate(first_index)
             self.membership.truncate(first_index)
             self._forget_from(first_index)
@@ -148,6 +155,9 @@ class Journal:
         """Replace the whole log with a snapshot."""
         meta = snapshot.meta
         assert meta.index > self.commit_index, f"snapshot {meta.index} at commit index {self.commit_index}"
+        reachable("raft: a follower installs a snapshot")
+        if meta.configuration.voters != self.membership.current.voters:
+            reachable("raft: a snapshot brings other voters")
         self._forget_from(1)
         self.log.reset(meta.index, meta.term)
         self.membership.reset(meta.index, meta.configuration)
@@ -186,6 +196,8 @@ class Journal:
         if meta.configuration != self.membership.at(meta.index):
             raise ValueError(f"entry {meta.index} has another configuration than the snapshot")
         self.snapshot = snapshot
+        if meta.configuration.outgoing or self.membership.current.outgoing:
+            reachable("raft: the log is compacted in a change of voters")
         self.membership.forget(meta.index)
         index = self.log.trailing(meta.index, trailing_entries, trailing_bytes)
         for last in follower_positions:

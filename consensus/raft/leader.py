@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from math import ceil, inf
 from operator import attrgetter
 
+from quorate.core.goals import reachable
+
 from .config import RaftConfig
 from .core import Patience
 from .journal import Journal, Stall
@@ -107,6 +109,8 @@ class Leader:
         self._stall = Stall()  # of this replica's own disk
         self.forgetful: tuple[NodeId, int] | None = None  # see `Raft.take_forgetful`
         self._uncommitted_bytes = journal.log.size_bytes(journal.commit_index + 1, journal.log.last_index)
+        if journal.membership.current.outgoing:
+            reachable("raft: a new leader finds a change of voters under way")
         # Entries of earlier terms are committed with the first one of this term (paper 5.4.2, 8).
         self._term_start = journal.append([b""])
         self.deadline = now
@@ -132,6 +136,7 @@ class Leader:
         if target not in self._journal.membership.current.voters:
             raise ValueError(f"{target} is not a voter, so it cannot lead")
         if target != self._config.id:
+            reachable("raft: a leader begins to hand over")
             self._change = None
             self.transfer = Transfer(target, now + self._config.election_s)
             self._plan_tick()
@@ -186,6 +191,7 @@ class Leader:
             if progress.acked_round < change.round or progress.contact < since:
                 acked[peer] = 0
         if committed_index(joint, acked) >= change.index:
+            reachable("raft: a change of voters begins")
             self._change, change.begun = None, True
             self._reconfigure(Configuration(target.voters, members.voters, target.learners), change.asked_at)
 
@@ -211,6 +217,7 @@ class Leader:
         progress = self.peers[peer]
         if progress.state is PeerState.SNAPSHOT:
             progress.rewind_snapshot(progress.offset_acked, self.round)
+            reachable("raft: a link breaks while a snapshot is sent")
         else:
             progress.become_probe(progress.match_index + 1, self.round)
 
@@ -227,20 +234,25 @@ class Leader:
         longer a voter.
         """
         if now >= self._step_down_at(now):
+            reachable("raft: a leader without a quorum steps down")
             return False
         if self._removed():
+            reachable("raft: a leader that has lost its vote steps down")
             self._name_successor()
             return False
         if now >= self._heartbeat_at:
             silence_s = self._stall.look(self._journal.awaited) * self._config.heartbeat_s
             if silence_s >= DISK_PATIENCE * self._config.election_s:
+                reachable("raft: a leader whose disk hangs steps down")
                 return False
             self._recent_rounds.append(self.round)
             self._heartbeat_due = True
             self._heartbeat_at = now + self._config.heartbeat_s
         if self.transfer is not None and now >= self.transfer.deadline:
+            reachable("raft: a leader gives up handing over")
             self.transfer = None
         if self._change is not None and now >= self._change.asked_at + self._config.election_s:
+            reachable("raft: a change of voters is called off")
             self._change = None  # the new voters may be gone
         self._plan_tick()
         return True

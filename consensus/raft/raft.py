@@ -9,6 +9,8 @@ term is never taken for one of the current term.
 
 from collections.abc import Callable, Mapping, Sequence
 
+from quorate.core.goals import reachable
+
 from .config import RaftConfig
 from .core import Core
 from .follower import Follower
@@ -166,6 +168,7 @@ class Raft(Core):
         """Process a message of a leader: of this term, of a newer one, or of an older one."""
         term = self._journal.term
         if message.term < term:
+            reachable("raft: a deposed leader's message is refused")
             # The sender must learn that it is deposed, for example after a partition. The term in the reply shows it.
             self._journal.send(sender, AppendReply(term, message.round, False, 0, 0))
             return
@@ -187,6 +190,7 @@ class Raft(Core):
                 follower.handle_snapshot_chunk(sender, message)
             case TimeoutNow():
                 if self._may_lead():
+                    reachable("raft: a follower is told to take the lead")
                     self._become_candidate(now, transfer=True)
 
     # -- elections -----------------------------------------------------------------------------------------
@@ -198,6 +202,8 @@ class Raft(Core):
         up_to_date = (message.last_term, message.last_index) >= (self._journal.log.last_term, self.last_index)
         if message.pre:
             granted = up_to_date and message.term > self.term
+            if not up_to_date:
+                reachable("raft: a candidate with an older log is refused")
             term = message.term if granted else self.term
             self._journal.send(sender, VoteReply(term, message.round, granted, True))
             if granted and self._gives_way(sender, message):
@@ -275,6 +281,8 @@ class Raft(Core):
     def _become_follower(self, term: int, now: float) -> None:
         """Follow the leader of `term`. Its messages will show who that is."""
         if self._leader is not None:
+            if self._leader.reads.unconfirmed():
+                reachable("raft: a leader steps down with unconfirmed reads")
             self._failed_reads += self._leader.reads.unconfirmed()
             self._confirmed_reads += self._leader.reads.take_confirmed()
             self._round = self._leader.round

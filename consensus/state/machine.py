@@ -36,6 +36,7 @@ from itertools import islice
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, SessionLost, StoreError
 from quorate.consensus.store import NO_SESSION, Event, KeyValue, SessionInfo, TxnResult
 from quorate.core import TooLarge, record
+from quorate.core.goals import reachable
 
 from . import commands
 from .commands import (
@@ -233,16 +234,19 @@ class StoreMachine:
         """
         client = self._sessions.get(request.session)
         if client is None:
+            reachable("store: a request of an ended session is refused")
             detail = f"session {request.session}, which made the request, has ended"
             return Outcome(Status.CLIENT_GONE, self.revision, session=request.session, detail=detail)
         sequence = request.sequence
         client.acknowledge(request.acked_below)
         if sequence < client.floor:
+            reachable("store: a late copy of an answered request is refused")
             return Outcome(
                 Status.STALE, self.revision, detail=f"the client has already acknowledged request {sequence}"
             )
         known = client.remembered.get(sequence)
         if isinstance(known, TxnResult):
+            reachable("store: a repeated request is answered from memory")
             return Outcome(Status.DONE, self.revision, known, replayed=True)
         if known is not None:
             return Outcome(Status.SESSION_LOST, self.revision, session=known, replayed=True)
@@ -360,6 +364,7 @@ class StoreMachine:
     def _open(self, command: OpenSession) -> Outcome:
         known = self._by_nonce.get((command.holder, command.nonce))
         if known is not None:
+            reachable("session: a repeated open finds its session")
             opened = self._sessions[known].info
             return Outcome(Status.DONE, self.revision, session=known, opened=opened, replayed=True)
         ended: list[int] = []

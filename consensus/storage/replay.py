@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from quorate.consensus.errors import LogCorrupt
 from quorate.consensus.raft.types import HardState
 from quorate.core import DecodeError, Disk
+from quorate.core.goals import reachable
 
 from .log_end import read_log_end
 from .records import Kind, Record, unpack_entries, unpack_hard_state
@@ -113,6 +114,7 @@ async def repair(disk: Disk, replayed: Replayed) -> None:
     for number in replayed.leftovers:
         disk.remove(segment_path(number))
     if replayed.dropped is not None:
+        reachable("storage: a segment without a header is removed")
         logger.warning(
             "removed the empty log segment %s: a crash interrupted its creation. No data is lost",
             disk.describe(segment_path(replayed.dropped)),
@@ -128,6 +130,7 @@ async def _write_anew(disk: Disk, path: str, size_bytes: int) -> None:
     file, copy = disk.open(path), await disk.create(path + ".tmp")
     try:
         if file.size() > size_bytes:
+            reachable("storage: a torn tail is cut off")
             logger.warning(
                 "%s: removed the %d bytes after byte %d, an incomplete write that a crash has interrupted. If the disk keeps "
                 "what was synced, they had not been acknowledged",

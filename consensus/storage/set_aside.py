@@ -17,6 +17,7 @@ from crc32c import crc32c
 
 from quorate.consensus.errors import LogCorrupt, NewerFormat
 from quorate.core import DataDirError, DecodeError, Disk, pack
+from quorate.core.goals import reachable
 
 from . import log_end, segments, session_file, snapshots
 from .datadir import (
@@ -94,6 +95,7 @@ async def set_aside_if_decided(data_dir: DataDir, token: Callable[[int], bytes])
             return data_dir
         decision = _decode(_read(disk, DECISION), disk.describe(DECISION))
         if decision.dir_id == data_dir.dir_id:
+            reachable("storage: a log is being set aside")
             await _move(disk, decision)
             new = replace(
                 data_dir.identity, dir_id=token(DIR_ID_BYTES), log_begun=False, cluster_id=decision.cluster_id
@@ -117,6 +119,8 @@ async def set_aside_if_decided(data_dir: DataDir, token: Callable[[int], bytes])
 
 async def _move(disk: Disk, decision: _Decision) -> None:
     folder = decision.folder
+    if disk.exists(folder):
+        reachable("storage: a node goes on setting its log aside after a restart")
     disk.make_dir(folder)
     await disk.sync_dir()
     for name in decision.names:

@@ -22,6 +22,7 @@ import logging
 from quorate.consensus.errors import LogCorrupt
 from quorate.consensus.raft.types import EntryBatch, HardState, Recovered, Snapshot
 from quorate.core import Disk
+from quorate.core.goals import reachable
 
 from .datadir import DataDir, refused
 from .log_end import require_log_end
@@ -62,11 +63,14 @@ class RaftStorage:
             recovered = _recovered(replayed, snapshot)
             await snapshots.clean()
             await repair(disk, replayed)
+            if data_dir.log_begun:
+                reachable("storage: a node continues its log after a restart")
             wal = await Wal.open(
                 disk, data_dir.dir_id, data_dir.open_count, replayed, segment_bytes=segment_bytes
             )
             try:
                 if snapshot is not None and _begins_anew(replayed, snapshot):
+                    reachable("storage: a node starts with a snapshot that its log does not reach")
                     wal.reset(snapshot.meta.index, snapshot.meta.term)
                     await wal.sync()
                 await data_dir.mark_log_begun()
@@ -133,6 +137,7 @@ class RaftStorage:
             except OSError as error:
                 raise self._wal.fail(error) from error
             if self._wal.shape.term_at(meta.index) != meta.term:
+                reachable("storage: a saved snapshot replaces the log")
                 self._wal.reset(meta.index, meta.term)
                 await self._wal.sync()
             self._unsaved_bytes = -before
@@ -208,6 +213,7 @@ def _require_connected(
             offset=problems[0].offset if problems else 0,
         )
     for problem in problems:
+        reachable("storage: a damaged snapshot is skipped")
         logger.warning("%s. It was skipped, because the log reaches back beyond it", problem)
 
 

@@ -10,6 +10,7 @@ from itertools import repeat
 from typing import Any, Protocol
 
 from quorate.core.errors import Busy, CallCycle, CallError, DecodeError, NotCallable, RemoteError, ResultLost
+from quorate.core.goals import reachable
 from quorate.core.lanes.fragments import Attached
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.link import Peer
@@ -252,6 +253,7 @@ class Incoming:
     def _on_reply(self, peer: PeerState, reply_id: int, creation: int, value: object) -> None:
         pending = self._calls.take(reply_id) if creation == self._kernel.creation else None
         if pending is None:
+            reachable("calls: a late reply is dropped")
             return  # too late: the call has timed out or was cancelled
         if type(value) is Undecodable:
             pending.fail(

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from quorate.core.errors import EncodeError, LinkError, NodeDown, NotConnected
+from quorate.core.goals import reachable
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Caller, DownCallback, Origin, PendingCall, Request, no_process
@@ -140,6 +141,7 @@ class RemoteProcesses:
                 cell.monitored_by.pop(peer.monitor_ref(number), None)
             yield
         for ref, target, on_down, _ in peer.monitors.values():
+            reachable("calls: a lost link fires a monitor")
             self.kernel.signal(on_down, Down(ref, target, NOCONNECTION))
             yield
         for reply_id in list(peer.calls):  # a copy, because some may time out meanwhile
@@ -147,6 +149,7 @@ class RemoteProcesses:
             if call is not None and not peer.link_number:
                 call.fail(self._not_linked(peer.name))
             elif call is not None:
+                reachable("calls: a lost link leaves a call in doubt")
                 call.fail(
                     NodeDown(
                         f"the link to {peer.name} was lost during the call of {call.method}, so the outcome is unknown"

@@ -19,6 +19,7 @@ from quorate.core.authentication.handshake import (
 )
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import ConfigError
+from quorate.core.goals import reachable
 from quorate.core.runtime.ports import ServerTLS, Timer
 from quorate.core.values.address import NodeName
 from quorate.core.values.frames import Lane
@@ -176,6 +177,7 @@ class Acceptor:
             case Inbound.ACCEPT:
                 self._admit(connection, ident)
             case Inbound.REPLACE:
+                reachable("links: a new connection replaces a link")
                 self._policy.evict(ident.name, self._why_replaced(ident))
                 self._admit(connection, ident)
             case Inbound.PROBE:

@@ -18,6 +18,7 @@ from enum import Enum
 
 from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
+from quorate.core.goals import reachable
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,7 @@ def _supersedes(me: str, ident: Ident, current: Attempt) -> bool:
         return ident.attempt > current.number
     if current.up:
         return ident.lost == current.token
+    reachable("links: two nodes dial each other at the same time")
     return ident.name < me
 
 

@@ -11,6 +11,7 @@ from typing import Protocol, cast
 
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import DecodeError, TooLarge
+from quorate.core.goals import reachable
 from quorate.core.lanes.clocks import STAMP, SkewMeter
 from quorate.core.lanes.fragments import Assembly
 from quorate.core.lanes.rate import Rate, Throttle
@@ -284,6 +285,7 @@ class Link:
 
     def _handler_failed(self, channel: Channel, error: Exception) -> None:
         if isinstance(error, DecodeError):
+            reachable("links: an invalid message closes a link")
             self._limited_log.error(
                 "%s sent an invalid message on channel %s, so the link is closed: %s",
                 self.peer.name,
@@ -381,6 +383,7 @@ class Link:
             verdict = heart.tick(now, connection.heard)
             connection.heard = False
             if verdict is HeartbeatAction.DEAD:
+                reachable("links: a silent peer is given up")
                 self.fail(f"{SILENCE} on the {lane.label} connection for {heart.silent_s(now):.1f} s")
                 return
             if self._peer_reason is not None:

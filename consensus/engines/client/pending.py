@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from quorate.consensus.errors import NoQuorum, OutcomeUnknown, Overloaded, SessionLost, StoreError
 from quorate.consensus.state.machine import Outcome, Status, error_of
 from quorate.core import TooLarge
+from quorate.core.goals import reachable
 
 from .applier import Applied
 from .protocol import Barrier, Confirmed, LeaderRequest, Propose, RefusalReason, Refused
@@ -142,6 +143,7 @@ class PendingWrites:
     def skipped(self, now: float) -> None:
         """The local replica installed a snapshot. The skipped entries may hold any of these writes, so resend all."""
         for write in list(self._by_id.values()):
+            reachable("store: a snapshot may have skipped a pending write")
             write.skipped = True
             self._send(write, now)
 
@@ -160,6 +162,8 @@ class PendingWrites:
         """Fail the writes that are late. Resend those that may be lost."""
         for write in list(self._by_id.values()):
             if now >= write.deadline:
+                if write.copies:
+                    reachable("store: a write ends in doubt")
                 self._fail(write, self._no_answer(write.copies))
             elif write.asked is None or now >= write.again_at:
                 self._send(write, now)

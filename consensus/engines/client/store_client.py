@@ -38,6 +38,7 @@ from quorate.consensus.store import (
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.consensus.watches import Freshness, Subscribers, Watches, differences
 from quorate.core import Clock, ConfigError, Entropy, Timer
+from quorate.core.goals import reachable
 
 from . import protocol
 from .admission import Admission, RequestWindow
@@ -173,6 +174,7 @@ class StoreClient(ABC):
                 assert result is not None
                 return result
             except ClientGone:  # nothing happened, so repeat it under the next session
+                reachable("store: a refused write is repeated under the next session")
                 self._keeper.refused(requests.session)
                 self.check_running()
             finally:
@@ -289,6 +291,7 @@ class StoreClient(ABC):
             holder,
             session,
         )
+        reachable("session: a watchdog ends the session of a dead node")
         await self.write(command, self._deadline(None))
 
     # The log

@@ -39,6 +39,7 @@ from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import StoreStatus, Timing
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Clock, DecodeError, Entropy
+from quorate.core.goals import reachable
 
 log = logging.getLogger("quorate.consensus")
 
@@ -235,6 +236,7 @@ class MemberStore(StoreClient):
             await self._applier.finish()
             if self._stopped is not None:
                 return
+            reachable("member: a node without a log installs a snapshot")
             self._applier.replace(machine, meta.term)
             self._index, self._term = meta.index, meta.term
             self._configuration = meta.configuration
@@ -264,6 +266,7 @@ class MemberStore(StoreClient):
     def peer_down(self, peer: str) -> None:
         super().peer_down(peer)
         if peer == self._source:
+            reachable("member: a node without a log loses its replica")
             self._connect(self._clock.monotonic())
 
     def _work(self, now: float) -> None:

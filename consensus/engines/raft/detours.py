@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from quorate.consensus.engines.client.protocol import ID_BYTES, Linked, Message, Relayed, encode
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import backoff_s
+from quorate.core.goals import reachable
 
 PATIENCE = 3  # intervals without a message by way of a replica, before others are tried
 MAX_DELAY = 8  # intervals between two searches for a detour to the same replica
@@ -96,6 +97,7 @@ class Detours:
         if detour is not None and detour.relay == relay:
             detour.heard_at = now
         elif detour is None and source not in self._transport.linked():
+            reachable("raft: two replicas talk by way of a third")
             self._detours[source] = _Detour(relay, now)
         if message.id:
             self._say(relay, Relayed(0, self._name, source, StoreChannel.STORE, b""))

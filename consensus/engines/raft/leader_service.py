@@ -33,6 +33,7 @@ from quorate.consensus.state import commands
 from quorate.consensus.state.machine import Outcome
 from quorate.consensus.store import SessionInfo
 from quorate.core import Clock
+from quorate.core.goals import reachable
 
 from .replica import Replica
 
@@ -109,6 +110,7 @@ class LeaderService:
         late = self._sessions.expired(self._settled_time())
         if not late:
             return
+        reachable("session: the leader lets a session expire")
         known = map(self._replica.machine.session, filter(self._sessions.used, late))
         self._late |= {info.id: info for info in known if info is not None}
         try:

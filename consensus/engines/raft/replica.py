@@ -47,6 +47,7 @@ from quorate.consensus.storage.stats import LogStats, SyncTimes
 from quorate.consensus.store import Event
 from quorate.consensus.transport import seal, unseal
 from quorate.core import BackgroundTasks, Clock, DecodeError, Timer
+from quorate.core.goals import reachable
 
 from .read_index import ReadIndexes
 
@@ -262,6 +263,8 @@ class Replica:
             return
         unknown = None
         if isinstance(error, DiskFailed | StoreStopped):
+            if isinstance(error, DiskFailed):
+                reachable("raft: a replica stops, because its disk has failed")
             failure: StoreError = error
         elif isinstance(error, OSError):
             failure = DiskFailed(
@@ -390,6 +393,8 @@ class Replica:
         if ready.reads or ready.failed_reads:
             self._reads.answer(ready.reads, ready.failed_reads)
         if ready.status is not None:
+            if ready.status.role is Role.LEADER:
+                reachable("raft: a node begins to lead")
             self._listener.on_leadership()
         if ready.offered is not None:
             self._start(self._examine, ready.offered)
@@ -401,6 +406,7 @@ class Replica:
 
     def _write(self, ready: Ready) -> None:
         if self._installing:
+            reachable("raft: a write waits for a snapshot that is being installed")
             self._unwritten.append(ready)
         elif ready.snapshot is not None:
             self._installing = True

@@ -12,6 +12,7 @@ from math import inf
 
 from quorate.consensus.engines.client.protocol import name_of
 from quorate.consensus.raft import Configuration, NodeId, PeerProgress, PeerState
+from quorate.core.goals import reachable
 
 REPLACE_AFTER_S = 600.0
 LEAVING_INTERVALS = 3  # for which a node counts as leaving after it has said so
@@ -174,6 +175,7 @@ class VoterPolicy:
             return None
         old, new = leaving[0], ready[0]
         target = Configuration(members.voters - {old} | {new}, learners=members.learners - {new} | {old})
+        reachable("voters: a node that is drained passes its vote on")
         done = f"{name_of(new)} now votes in place of {name_of(old)}, which is being drained"
         return VoterChange(members, target, done)
 

@@ -38,6 +38,7 @@ from quorate.consensus.errors import StoreStopped
 from quorate.consensus.raft import Configuration, NodeId, ProposalRefused
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.set_aside import was_set_aside
+from quorate.core.goals import reachable
 
 from .origin import founded_again, new_cluster_id
 from .replica import Replica
@@ -410,6 +411,7 @@ class VoterAdmission:
             others = frozenset(learner for learner in members.learners if name_of(learner) != peer)
             target = replace(members, learners=others | {newcomer})
         if self._change(target, lost) and lost:
+            reachable("voters: a voter with a new data directory is admitted")
             self._warn(
                 newcomer,
                 "%s has come back with another data directory, so what it had promised is lost. It votes again when a "

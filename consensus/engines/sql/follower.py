@@ -11,6 +11,7 @@ from typing import TypeVar
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.store import Timing
 from quorate.core import Clock
+from quorate.core.goals import reachable
 
 from . import snapshots
 from .beats import Beats
@@ -59,6 +60,7 @@ class Follower:
         mark, batch = batch_of(commands, floor)
         n = await self._add(mark, batch)
         if n is None:
+            reachable("sql: a write of an earlier era is refused")
             raise DatabaseProblem(NEW_ERA)
         if n != copy.n + 1:
             return False
@@ -68,6 +70,7 @@ class Follower:
     async def read(self, cluster: bytes) -> list[int]:
         """Apply the log to its end. Returns the sessions that have expired, or whose holders are dead."""
         if self._in_doubt:  # reading its row would acknowledge it; a later commit makes it durable
+            reachable("sql: a write in doubt is made durable before it is read")
             await self._add(*batch_of(()))
         loaded = None
         while True:
@@ -80,6 +83,8 @@ class Follower:
                 if loaded == (view.era, view.current, view.snapshot):
                     raise damaged(f"the log does not continue after row {copy.n}")
                 self._note_loss(copy, view)
+                if copy is self.copy and view.snapshot.n:
+                    reachable("sql: a running node continues from a snapshot")
                 self._aside = await snapshots.load(self._database, self._clock, view.snapshot)
                 loaded = view.era, view.current, view.snapshot
                 continue
@@ -118,6 +123,7 @@ class Follower:
     def _note_loss(self, copy: LogCopy, view: View) -> None:
         if copy is self.copy and not self._lost and copy.is_contradicted_by(view):
             self._lost = True
+            reachable("sql: a node finds that confirmed writes are lost")
             log.error(
                 "%s has lost writes that it had confirmed, up to row %d of the log: a standby was promoted without them, or "
                 "a backup was restored. Singletons start again, with higher fences, from the states that it has now",
@@ -136,8 +142,10 @@ class Follower:
             case Step.WAIT:
                 raise DatabaseProblem(NEW_ERA)
             case Step.BEGIN:
+                reachable("sql: a node begins an era after a change of the server")
                 await self._ask(self._database.begin_era(view.era, next_era(view, max(shown, found))))
             case Step.OPEN:
+                reachable("sql: a node opens an era after the wait")
                 await self._ask(self._database.append(view.era, *batch_of(())))
         return False
 

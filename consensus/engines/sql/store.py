@@ -29,6 +29,7 @@ from quorate.consensus.state.commands import ExpireSessions, encode
 from quorate.consensus.store import StoreStatus, Timing
 from quorate.core import Clock, Entropy, sleep
 from quorate.core.authentication.cookie import random_cookie
+from quorate.core.goals import reachable
 from quorate.core.runtime.background import BackgroundTasks
 from quorate.core.runtime.backoff import Backoff
 
@@ -264,6 +265,7 @@ class SqlStore(StoreClient):
         self._read_at = self._clock.monotonic()
         self._read_due = min(self._read_due, self._follower.beats.due)
         if ended:
+            reachable("sql: a node lets a session expire")
             self._expire(ended)
 
     async def _join(self) -> None:
