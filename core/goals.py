@@ -10,12 +10,20 @@ too, so keep them cheap. A goal is identified by its kind and its name. (The ass
 In the library's own code, `reachable` marks a branch that recovers from a fault. That is no goal: see `jepsen_like/marks.py`.
 """
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 Listener = Callable[[str, str, bool], None]
 """Receives the kind of a goal, its name, and whether its condition held."""
 
+Watcher = Callable[[str, bool], object]
+"""Receives the name of each `reachable` that runs, and whether it is one of the library's marks."""
+
 _listener: Listener | None = None  # global, because application code has no handle on the test
+_watchers: list[Watcher] = []
+
+APPLICATIONS = ("jepsen_like", "demo")  # parts of this package in which `reachable` is a goal
 
 
 def always(condition: object, name: str) -> None:
@@ -41,8 +49,29 @@ def reachable(name: str) -> None:
 
     Outside of a test, this does nothing.
     """
-    if _listener is not None:
+    if _listener is None and not _watchers:
+        return
+    is_mark = is_library(sys._getframe(1).f_globals.get("__name__", ""))
+    for watcher in _watchers:
+        watcher(name, is_mark)
+    if _listener is not None and not is_mark:
         _listener("reachable", name, True)
+
+
+def is_library(module: str) -> bool:
+    """Whether `reachable` is a mark in the module with this name."""
+    package, _, rest = module.partition(".")
+    return package == "quorate" and rest.partition(".")[0] not in APPLICATIONS
+
+
+@contextmanager
+def watching(watcher: Watcher) -> Iterator[None]:
+    """Until the end of the block, call `watcher` for each `reachable` in this process."""
+    _watchers.append(watcher)
+    try:
+        yield
+    finally:
+        _watchers.remove(watcher)
 
 
 def set_listener(listener: Listener | None) -> Listener | None:

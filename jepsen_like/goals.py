@@ -22,7 +22,6 @@ from typing import Any
 from quorate.core import Exports, Factory
 from quorate.core.goals import always, reachable, set_listener, sometimes
 
-from .marks import is_library
 from .verdict import Verdict, judge
 
 GoalEvent = dict[str, Any]
@@ -83,12 +82,9 @@ class Goals:
 
 
 @contextmanager
-def collecting(
-    callback: Callable[[GoalEvent], object] | None = None, on_mark: Callable[[str], object] | None = None
-) -> Iterator[Goals]:
+def collecting(callback: Callable[[GoalEvent], object] | None = None) -> Iterator[Goals]:
     """Collect the goals of all threads until the end of the block. `callback` is called once with each new event.
 
-    The library's own marks are no goals. `on_mark` is called with the name of one, each time it is reached.
     If blocks are nested, only the innermost one collects.
     """
     goals = Goals()
@@ -97,12 +93,8 @@ def collecting(
     def listen(kind: str, name: str, held: bool) -> None:
         if (kind, name, held) in seen:
             return
-        caller = sys._getframe(2)
-        if is_library(caller.f_globals.get("__name__", "")):
-            if on_mark is not None:
-                on_mark(name)
-            return
         seen.add((kind, name, held))
+        caller = sys._getframe(2)
         event = _event(kind, name, held, caller.f_code.co_filename, caller.f_lineno)
         goals.add(event)
         if callback is not None:

@@ -16,15 +16,9 @@ from pathlib import Path
 
 import quorate
 from quorate import consensus, core, registry
+from quorate.core.goals import APPLICATIONS
 
 _NAME = re.compile(r"[a-z]+: \S.*")
-_APPLICATIONS = ("jepsen_like", "demo")  # their calls of `reachable` are goals
-
-
-def is_library(module: str) -> bool:
-    """Whether `reachable` is a mark in the module with this name."""
-    package, _, rest = module.partition(".")
-    return package == "quorate" and rest.partition(".")[0] not in _APPLICATIONS
 
 
 def all_marks() -> dict[str, str]:
@@ -34,7 +28,7 @@ def all_marks() -> dict[str, str]:
         for package in (core, consensus, registry, quorate)
         for folder in (Path(str(package.__file__)).parent,)
         for path in folder.rglob("*.py")
-        if path.relative_to(folder).parts[0] not in _APPLICATIONS
+        if path.relative_to(folder).parts[0] not in APPLICATIONS
     }
     return marks_in(sorted(files))
 

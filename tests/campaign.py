@@ -4,13 +4,16 @@
     python -m tests.campaign --seeds 1..3 --rows durable-sql 'store-*' --jobs 1
     python -m tests.campaign --seeds 4..6 --add        # with the runs of earlier commands, none of which runs again
 
-A row is a workload on one kind of cluster. Each seed runs on all rows before the next one begins. Each result is a file in
-the folder of its row. The campaign fails if a run is not valid. With all rows, it also fails if no run has reached a mark.
+A row is a workload on one kind of cluster. Each seed runs on all rows before the next one begins. Faults follow from the
+seed alone, so each row appends three digits of its own to it. Each result is a file in the folder of its row.
+
+The campaign fails if a run is not valid. With all rows, it also fails if no run has reached a mark.
 """
 
 import argparse
 import json
 import sys
+import zlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
@@ -51,7 +54,7 @@ def all_rows() -> dict[str, RunSpec]:
 def schedule(rows: Iterable[str], seeds: Sequence[int]) -> list[tuple[str, int]]:
     """Return the runs, seed by seed."""
     return [
-        (row, seed)
+        (row, 1000 * seed + zlib.crc32(row.encode()) % 1000)
         for place, seed in enumerate(seeds)
         for row in rows
         if row != "crowd" or place < CROWD_SEEDS
@@ -87,7 +90,7 @@ def carry_out(
                     save_file(folder / row / f"history-{seed}.jsonl", whole.history)
                 took_s = result.summary.figures.get("wall_s", 0.0)
                 print(
-                    f"{len(results):>5}/{len(runs)}  {row:<16} seed {seed:<4} {took_s:5.1f} s  "
+                    f"{len(results):>5}/{len(runs)}  {row:<16} seed {seed:<6} {took_s:5.1f} s  "
                     f"{len(result.marks):>3} marks  {result.outcome}  {result.summary.reason}".rstrip(),
                     flush=True,
                 )

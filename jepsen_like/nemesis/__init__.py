@@ -9,7 +9,7 @@ nemesis.records                  # each fault, its nodes, and the evidence that 
 smaller = shrink(faults, fails)  # for a plan that made a run fail
 """
 
-from .fault import Fault, Plan, describe, dump_plan, parse_plan
+from .fault import Fault, Moment, Plan, describe, dump_plan, parse_plan
 from .kinds import GROUPS, KINDS, Kind, PlanError, select
 from .nemesis import Nemesis, Skipped, StillDown
 from .planning import Swarm, minority, plan
@@ -20,6 +20,7 @@ __all__ = [
     "KINDS",
     "Fault",
     "Kind",
+    "Moment",
     "Nemesis",
     "Plan",
     "PlanError",

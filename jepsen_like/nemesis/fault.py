@@ -2,24 +2,60 @@
 
     [
     {"at_s": 2.5, "kind": "partition-halves", "for_s": 4.0, "nodes": ["n1", "n4"]},
-    {"at_s": 3.0, "kind": "clock-rate", "for_s": 20.0, "nodes": ["n2"], "amount": 1.04}
+    {"at_s": 3.0, "kind": "clock-rate", "for_s": 20.0, "nodes": ["n2"], "amount": 1.04},
+    {"at_s": 5.0, "kind": "crash-one", "for_s": 1.0, "nodes": ["n3"], "moment": {"within_s": 4.0, "mark": "raft: a node begins"}}
     ]
 
 A fault contains everything that is decided before the run: the time, the duration and the nodes. The nodes are a
 preference. If they cannot be hit when the time comes (because they are down, say), others are, and the record of the
 fault names them. For `partition-leader` and the like, the nodes only matter if there is no leader. All kinds of faults
-have the same fields, so any plan can be written and read back. Pure.
+have the same fields, so any plan can be written and read back. In a simulation, a fault may wait for a `Moment`. Pure.
 """
 
 import json
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from .kinds import PlanError, kind_of
 
-_FIELDS = ("at_s", "kind", "for_s", "nodes", "amount", "every_s")
+_FIELDS = ("at_s", "kind", "for_s", "nodes", "amount", "every_s", "moment")
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """What a fault waits for: a node reaches one of the library's marks (`jepsen_like/marks.py`).
+
+    With `mark`, only names that begin with it count, also those of the application's own `reachable`. With `new`, only those
+    count that no node has reached since the nemesis started.
+    Each name counts once, so that frequent marks do not hide rare ones. The fault begins `delay_s` after the `nth` of them.
+    The node that has reached it takes the place of the fault's first node; with `peer`, another node does. If the moment has not
+    come after `within_s`, the fault is skipped. Raises `PlanError` for invalid fields.
+    """
+
+    within_s: float
+    mark: str = ""
+    new: bool = False
+    nth: int = 1
+    delay_s: float = 0.0
+    peer: bool = False
+
+    def __post_init__(self) -> None:
+        for name in ("within_s", "delay_s"):
+            if type(seconds := getattr(self, name)) not in (int, float) or not 0.0 <= seconds < math.inf:
+                raise PlanError(f"{name} of a moment is {seconds!r}, but must be 0 seconds or more")
+        if type(self.nth) is not int or self.nth < 1:
+            raise PlanError(f"nth of a moment is {self.nth!r}, but must be a whole number from 1")
+        if (type(self.mark), type(self.new), type(self.peer)) != (str, bool, bool):
+            raise PlanError("mark of a moment must be a string, and new and peer must be true or false")
+
+    def describe(self) -> str:
+        """Return the moment as the end of a sentence."""
+        when = f"{1000 * self.delay_s:g} ms after" if self.delay_s else "when"
+        which = f"{'new ' * self.new}mark {self.nth}" + (f" of {self.mark!r}" if self.mark else "")
+        whom = "sparing" if self.peer else "preferring"
+        return f"{when} a node reaches {which} within {self.within_s:g} s, {whom} that node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +64,8 @@ class Fault:
 
     It lasts longer if it has had no effect by then. `nodes` are short names. The meaning of `amount` depends on the
     kind (`Kind.amount_is`). `every_s` is the period of repeated actions. `partition-swizzle` names each node twice: in
-    the order in which they are cut off, then in the order in which they are reconnected. Raises `PlanError` for invalid
-    fields.
+    the order in which they are cut off, then in the order in which they are reconnected. With a `moment`, it only begins to
+    wait at `at_s`. Raises `PlanError` for invalid fields.
     """
 
     at_s: float
@@ -38,6 +74,7 @@ class Fault:
     nodes: tuple[str, ...] = ()
     amount: float = 0.0
     every_s: float = 0.0
+    moment: Moment | None = None
 
     def __post_init__(self) -> None:
         kind = kind_of(self.kind)
@@ -61,13 +98,15 @@ class Fault:
 
     @property
     def until_s(self) -> float:
-        """When the fault ends according to the plan."""
-        return self.at_s + self.for_s
+        """When the fault ends according to the plan; with a `moment`, at the latest."""
+        wait_s = 0.0 if self.moment is None else self.moment.within_s + self.moment.delay_s
+        return self.at_s + wait_s + self.for_s
 
     def describe(self) -> str:
         """Return a description in one line, without the times."""
         nodes = ", ".join(self.nodes)
-        return kind_of(self.kind).says.format(nodes=nodes, amount=self.amount, every=self.every_s)
+        what = kind_of(self.kind).says.format(nodes=nodes, amount=self.amount, every=self.every_s)
+        return what if self.moment is None else f"{what}; {self.moment.describe()}"
 
     def as_json(self) -> dict[str, Any]:
         """Return the fault as a dictionary for `json.dumps`, without fields that have their default values."""
@@ -78,6 +117,8 @@ class Fault:
             record["amount"] = self.amount
         if self.every_s:
             record["every_s"] = self.every_s
+        if self.moment is not None:
+            record["moment"] = asdict(self.moment)
         return record
 
     @classmethod
@@ -102,8 +143,20 @@ class Fault:
                     and isinstance(amount, int | float)
                     and isinstance(every_s, int | float)
                 ):
-                    return cls(float(at_s), kind, float(for_s), tuple(nodes), float(amount), float(every_s))
+                    moment = _moment(rest.get("moment"))
+                    return cls(
+                        float(at_s), kind, float(for_s), tuple(nodes), float(amount), float(every_s), moment
+                    )
         raise PlanError(f"{record!r} is not a fault: expected an object with {', '.join(_FIELDS)}")
+
+
+def _moment(record: Any) -> Moment | None:
+    try:
+        return None if record is None else Moment(**record)
+    except TypeError:
+        raise PlanError(
+            f"{record!r} is not a moment: expected an object with within_s, and any of mark, new, nth, delay_s, peer"
+        ) from None
 
 
 Plan = tuple[Fault, ...]

@@ -462,6 +462,19 @@ _OTHERS = (
         periods_s=(0.02, 0.5),
         min_nodes=2,
     ),
+    Kind(
+        "restart-drain",
+        "restart",
+        "a node gets SIGTERM, hands over, and is restarted later",
+        "{nodes} drained",
+    ),
+    Kind(
+        "restart-rolling",
+        "restart",
+        "all nodes are drained and restarted, one after the other",
+        "drained and restarted one by one: {nodes}",
+        "order",
+    ),
 )
 
 
@@ -574,19 +587,6 @@ _REAL = (
         amounts=(0.05, 0.5),
         amount_is="the share of the packets",
         min_nodes=2,
-    ),
-    Kind(
-        "restart-drain",
-        "restart",
-        "a node gets SIGTERM, hands over, and is restarted later",
-        "{nodes} drained",
-    ),
-    Kind(
-        "restart-rolling",
-        "restart",
-        "all nodes are drained and restarted, one after the other",
-        "drained and restarted one by one: {nodes}",
-        "order",
     ),
     _damage("flip", "a bit of a file is flipped"),
     _damage("cut", "a file is cut short"),

@@ -7,8 +7,8 @@
 
 Each fault is one task, so faults overlap as planned. A fault picks its nodes when its time comes: those that it names,
 if they can be hit then, otherwise others, in the order of their names. So the plan and the seed decide what happens,
-and removing one fault does not change the nodes that the others pick. A fault that finds no node is skipped, and not
-recorded. A fault that has had no effect when its time is over continues until it has, for at most `patience_s` more.
+and removing one fault does not change the nodes that the others pick. A fault that finds no node, or whose `Moment`
+does not come, is skipped, and not recorded. A fault that has had no effect when its time is over continues until it has, for at most `patience_s` more.
 Then it ends with `evidence` 0, and the verdict of the run must be `unknown`.
 
 The nemesis owns the faults that it started, and each fault undoes exactly what it did. After `heal_all` nothing is
@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from quorate.core import QuorateError, sleep
+from quorate.core.goals import watching
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import FaultRecord
 from quorate.jepsen_like.simulation import Simulation
@@ -33,6 +34,7 @@ from .injectors.hostile import Hostile
 from .injectors.injector import LOOK_S, FaultInjector
 from .injectors.network import Deaf, Fading, Hold, Partition, Reset, Slow, SlowReader, Swizzle
 from .injectors.processes import (
+    Drain,
     LostDirectory,
     Pause,
     ReturnedDirectory,
@@ -133,7 +135,9 @@ class Nemesis:
             asyncio.create_task(self._carry_out(fault, begun_s), name=f"fault {number}: {fault.kind}")
             for number, fault in enumerate(faults)
         ]
-        for done in await asyncio.gather(*self._tasks, return_exceptions=True):
+        with watching(self._context.moments.reached):
+            results = await asyncio.gather(*self._tasks, return_exceptions=True)
+        for done in results:
             if isinstance(done, BaseException) and not isinstance(done, asyncio.CancelledError):
                 raise done
 
@@ -174,7 +178,7 @@ class Nemesis:
     async def _carry_out(self, fault: Fault, begun_s: float) -> None:
         await sleep(self._sim.clock, begun_s + fault.at_s - self._sim.now)
         try:
-            injector = make_injector(self._context, fault)
+            injector = await self._prepare(fault)
         except Inapplicable as error:
             self.skipped.append(Skipped(fault, str(error)))
             return
@@ -189,6 +193,19 @@ class Nemesis:
             self._context.release(injector)
             del self._under_way[injector]
             self._close(injector)
+
+    async def _prepare(self, fault: Fault) -> FaultInjector:
+        """Wait for the fault's moment, if it has one, and choose its nodes. Raises `Inapplicable`."""
+        if fault.moment is None:
+            return make_injector(self._context, fault)
+        reached = await self._context.moments.wait(fault.moment)
+        if reached is None:
+            raise Inapplicable("its moment did not come")
+        injector = make_injector(self._context, self._context.moments.aim(fault, reached.node))
+        injector.occasion = (
+            f"{1000 * fault.moment.delay_s:g} ms after {reached.node} reached {reached.mark!r}"
+        )
+        return injector
 
     async def _last(self, injector: FaultInjector, for_s: float) -> None:
         """Wait for the duration of the fault, and longer while it has had no effect."""
@@ -210,9 +227,8 @@ class Nemesis:
 
     def _record(self, injector: FaultInjector, until_ns: int | None) -> FaultRecord:
         from_ns = round(injector.began_s * _NS)
-        return FaultRecord(
-            injector.fault.kind, injector.nodes, from_ns, until_ns, injector.evidence, injector.detail
-        )
+        detail = "; ".join(filter(None, (injector.detail, injector.occasion)))
+        return FaultRecord(injector.fault.kind, injector.nodes, from_ns, until_ns, injector.evidence, detail)
 
 
 def make_injector(context: FaultContext, fault: Fault) -> FaultInjector:
@@ -231,6 +247,7 @@ def _table() -> dict[str, type[FaultInjector]]:
         "rot": Rot,
         "directory": LostDirectory,
         "voter": ReplacedVoter,
+        "restart": Drain,
         "cpu": SlowProcessor,
         "peer": Hostile,
         DATABASE: NewServer,

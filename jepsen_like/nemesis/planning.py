@@ -6,18 +6,22 @@ This is swarm testing: each plan first draws its own character, which is a subse
 concurrent the faults are. Over many seeds, some runs have faults of one kind only, so that nothing else hides their
 effects, and others combine many. (Groce et al., "Swarm Testing", ISSTA 2012; the swarm options of TigerBeetle's VOPR.)
 
+A plan may also have a few faults that are aimed: they wait until a node is in the middle of a recovery (`Moment`), which
+faults at random times hardly ever hit. They come on top of the others, and have their own subset of the kinds.
+
 A plan is made before the run and does not depend on it. Faults begin when the cluster has had a moment to form, and the
 last part of the time has none. A plan corrupts at most a minority of the disks, because the cluster could not recover
 from more. Pure.
 """
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from quorate.consensus import Timing
 from quorate.jepsen_like.simulation import Stream
 
-from .fault import Fault, Plan
+from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
 
 MOST_FAULTS = 300
@@ -31,6 +35,28 @@ DATABASE_CHANCE = 0.7
 """That a plan gets faults of the database, if it has not drawn them. Those of the network do not touch that store."""
 SHORTEST_S = 0.05
 """The shortest duration of a fault in a plan."""
+AIMED = (0, 1, 2, 2, 3, 4)
+"""How many aimed faults a plan has."""
+SUDDEN = (
+    *("kill-one", "kill-leader", "kill-all", "crash-one", "crash-leader", "crash-out-of-order", "crash-all"),
+    *("pause-one", "pause-leader", "partition-one", "partition-leader", "partition-two", "link-reset"),
+    *("restart-drain", "disk-stall", "database-cut", "database-restart", "database-failover"),
+)
+"""The kinds that can be aimed, because they have their effect immediately."""
+ELECTED = "raft: a node begins to lead"
+_CATCHING_UP = ("raft: a follower installs a snapshot", "storage: a saved snapshot replaces the log")
+_STARTING = ("storage: a node continues its log after a restart", ELECTED, *_CATCHING_UP)
+BRIEF = {
+    "partition": (ELECTED, *_CATCHING_UP),
+    "kill": _STARTING,
+    "crash": _STARTING,
+    "rot": ("storage: a log is being set aside", *_CATCHING_UP),
+    "directory": ("raft: a change of voters begins", *_CATCHING_UP),
+    "voter": ("raft: a change of voters begins",),
+    "restart": ("raft: a leader begins to hand over", "raft: a change of voters begins"),
+    DATABASE: ("sql: a node begins an era", "sql: a node opens an era"),
+}
+"""By group of faults: marks that follow them, and begin a state that lasts for only a millisecond or so."""
 
 
 def minority(count: int) -> int:
@@ -86,6 +112,8 @@ def plan(
     timing: Timing | None = None,
     calm_s: float | None = None,
     database: bool = False,
+    aimed: bool = False,
+    moments: Sequence[str] = (),
 ) -> Plan:
     """Return a random plan for a run of `time_s` seconds, with no faults in the last `calm_s` of them.
 
@@ -93,6 +121,8 @@ def plan(
     scales durations with the lifetime of sessions, and its `drift` limits the rates of clocks. The default of `calm_s`
     is two session lifetimes, but at most a quarter of the time. The plan has at least one fault. Raises `PlanError` if
     no kind remains, or if there is no time for a fault. With `database`, the kinds of that group exist too.
+    With `aimed`, some more faults wait for the library's marks. Still more wait for `moments`, which are names of the
+    application's own `reachable`.
     """
     timing = timing or Timing.lan()
     lifetime_s = timing.session_ttl_s
@@ -110,7 +140,68 @@ def plan(
     if end_s - begin_s < 2.0 * SHORTEST_S:
         raise PlanError(f"there is no time for a fault in {time_s} s, of which the last {calm_s} s have none")
     swarm = Swarm.draw(rng, usable, lifetime_s)
-    return _fill(rng, swarm, tuple(nodes), timing, begin_s, end_s)
+    faults = _fill(rng, swarm, tuple(nodes), timing, begin_s, end_s)
+    drafts = [
+        *(_at_recoveries(rng, usable, faults, lifetime_s) if aimed else ()),
+        *(_at_moments(rng, usable, moments, lifetime_s, begin_s, end_s) if moments else ()),
+    ]
+    for kind, at_s, for_s, moment in drafts:
+        delay_s = 0.0 if rng.chance(0.3) else round(_skewed(rng, 1e-4, 1e-2), 4)
+        within_s = round(end_s - at_s - delay_s - for_s, 3)
+        if within_s >= SHORTEST_S:
+            fault = draw_fault(rng, SIM_KINDS[kind], tuple(nodes), timing, at_s, for_s)
+            amount = 0.0 if SIM_KINDS[kind].group == "pause" else fault.amount
+            faults += (
+                replace(fault, amount=amount, moment=replace(moment, within_s=within_s, delay_s=delay_s)),
+            )
+    return tuple(sorted(faults, key=lambda fault: fault.at_s))
+
+
+class _Draft(NamedTuple):
+    """An aimed fault, without its nodes, and without the times of its moment."""
+
+    kind: str
+    at_s: float
+    for_s: float
+    moment: Moment
+
+
+def _at_recoveries(rng: Stream, usable: Sequence[str], faults: Plan, lifetime_s: float) -> Iterator[_Draft]:
+    """Yield short faults that wait for the recovery from one of `faults`."""
+    kinds = [kind for kind in usable if kind in SUDDEN]
+    causes = [fault for fault in faults if SIM_KINDS[fault.kind].group != "clock"]
+    if not (kinds and causes):
+        return
+    kinds = _subset(rng, kinds)
+    for _ in range(rng.choice(AIMED)):
+        cause = rng.choice(causes)
+        brief = BRIEF.get(SIM_KINDS[cause.kind].group)
+        if brief and rng.chance(0.4):
+            at_s, moment = cause.at_s, Moment(0.0, rng.choice(brief))
+        else:
+            at_s = cause.at_s if rng.chance(0.5) else cause.until_s
+            moment = Moment(0.0, new=rng.chance(0.7), nth=int(_skewed(rng, 1.0, 12.0)), peer=rng.chance(0.2))
+        at_s = max(0.001, at_s - 0.001)  # it waits before the cause strikes, or ends
+        yield _Draft(rng.choice(kinds), at_s, _skewed(rng, SHORTEST_S, lifetime_s), moment)
+
+
+def _at_moments(
+    rng: Stream,
+    usable: Sequence[str],
+    moments: Sequence[str],
+    lifetime_s: float,
+    begin_s: float,
+    end_s: float,
+) -> Iterator[_Draft]:
+    """Yield faults of the node that reaches one of `moments`. Most of them outlast its session."""
+    store = "database-cut" if "database-cut" in usable else "partition-one"
+    kinds = [
+        kind for kind in ("pause-one", "pause-one", store, store, "kill-one", "crash-one") if kind in usable
+    ]
+    for _ in range(rng.choice(AIMED) if kinds else 0):
+        for_s = lifetime_s * (rng.uniform(1.2, 2.5) if rng.chance(0.7) else _skewed(rng, 0.05, 1.0))
+        at_s = rng.uniform(begin_s, max(begin_s, end_s - for_s - lifetime_s / 3.0))
+        yield _Draft(rng.choice(kinds), at_s, for_s, Moment(0.0, rng.choice(moments)))
 
 
 def _fill(

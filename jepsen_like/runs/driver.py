@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
+from quorate.core.goals import watching
 from quorate.jepsen_like.goals import GoalEvent, Goals, collecting
 from quorate.jepsen_like.history import History, Process
 from quorate.jepsen_like.nemesis import Nemesis
@@ -89,7 +90,6 @@ class Run(Generic[B_co]):
         self._figures: dict[str, Any] = {"attempt": body.spec.attempt} if body.spec.attempt else {}
         self._trace_hash = ""
         self._marks: Counter[str] = Counter()
-        self._over = False
 
     def watch(
         self, witness: Callable[[], object] = lambda: None, every_s: float = LOOK_S, *, owners: bool = True
@@ -105,7 +105,7 @@ class Run(Generic[B_co]):
         """Simulate the run, and set `record`."""
         body, spec = self.body, self.body.spec
         try:
-            with collecting(self.goals.add, self._reached):
+            with collecting(self.goals.add):
                 simulate(lambda: self._main(trace), limit_s=spec.time_s + LIMIT_S)
         except BaseException as error:
             if not body.fails_by(error):
@@ -135,10 +135,6 @@ class Run(Generic[B_co]):
             marks=dict(sorted(self._marks.items())),
         )
 
-    def _reached(self, mark: str) -> None:
-        if not self._over:  # the end of a simulation unwinds the tasks of killed nodes, too
-            self._marks[mark] += 1
-
     async def _main(self, trace: bool) -> None:
         spec = self.body.spec
         assert spec.plan is not None and spec.order is not None
@@ -157,11 +153,15 @@ class Run(Generic[B_co]):
             self.sim = sim
             watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
             try:
-                await sim.run_for(WARM_UP_S)
-                await self._play(Nemesis(sim, spec.plan, self.history))
+                with watching(self._count):
+                    await sim.run_for(WARM_UP_S)
+                    await self._play(Nemesis(sim, spec.plan, self.history))
             finally:
-                self._over = True
                 self._measure(watchdogs)
+
+    def _count(self, name: str, is_mark: bool) -> None:
+        if is_mark:
+            self._marks[name] += 1
 
     async def _play(self, nemesis: Nemesis) -> None:
         self.nemesis = nemesis

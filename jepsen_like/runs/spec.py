@@ -109,7 +109,7 @@ class RunSpec:
         untouched = (*workload.fatal, *workload.untouched)
         return replace(
             self,
-            plan=self.random_faults(untouched, lossy=workload.excuses_losses)
+            plan=self.random_faults(untouched, lossy=workload.excuses_losses, moments=workload.moments)
             if self.plan is None
             else self.plan,
             operations=self._planned_operations() if self.operations is None else self.operations,
@@ -186,13 +186,17 @@ class RunSpec:
         except (ValueError, TypeError, OverflowError, QuorateError) as error:
             raise ConfigError(f"this is not a saved run: {error}") from error
 
-    def random_faults(self, untouched: Sequence[str] = (), *, lossy: bool = False) -> tuple[Fault, ...]:
+    def random_faults(
+        self, untouched: Sequence[str] = (), *, lossy: bool = False, moments: Sequence[str] = ()
+    ) -> tuple[Fault, ...]:
         """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`.
 
-        Without `lossy`, a kind that loses acknowledged writes must be selected by its own name.
+        Without `lossy`, a kind that loses acknowledged writes must be selected by its own name. `moments` are those of `plan`.
         """
         if self.faults == "none":
             return ()
+        if "kill" in untouched:  # a restart ends the process, too
+            untouched = (*untouched, "restart")
         if not self.spares:
             untouched = (*untouched, "voter")
         if self.store == "pysyncobj":
@@ -214,6 +218,8 @@ class RunSpec:
             time_s=self.time_s,
             timing=times_of(Preset(self.preset)).timing,
             database=self.store == SQL,
+            aimed=True,
+            moments=moments,
         )
 
     def _planned_operations(self) -> tuple[PlannedOp, ...]:

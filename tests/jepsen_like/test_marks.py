@@ -5,8 +5,9 @@ from pathlib import Path
 import pytest
 
 import quorate
+from quorate.core.goals import is_library, watching
 from quorate.jepsen_like.goals import collecting
-from quorate.jepsen_like.marks import all_marks, is_library, marks_in
+from quorate.jepsen_like.marks import all_marks, marks_in
 
 
 def test_each_mark_of_the_library_has_a_literal_name_of_its_own() -> None:
@@ -40,12 +41,12 @@ def test_only_the_library_has_marks() -> None:
 
 def test_marks_are_reported_each_time_and_are_no_goals() -> None:
     library = {"__name__": "quorate.consensus.log", "reachable": quorate.reachable}
-    marks: list[str] = []
-    with collecting(on_mark=marks.append) as goals:
+    marks: list[tuple[str, bool]] = []
+    with collecting() as goals, watching(lambda *seen: marks.append(seen)):
         exec("reachable('log: torn'); reachable('log: torn')", library)  # noqa: S102 -- as a module of the library
         assert not goals
         quorate.reachable("shop: sold out")
-    assert marks == ["log: torn", "log: torn"]
+    assert marks == [("log: torn", True), ("log: torn", True), ("shop: sold out", False)]
     assert [event["name"] for event in goals.events] == ["shop: sold out"]
     with collecting() as goals:
         exec("reachable('log: torn')", library)  # noqa: S102 -- as a module of the library

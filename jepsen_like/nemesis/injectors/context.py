@@ -16,6 +16,8 @@ from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis.planning import minority
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 
+from .moments import Moments
+
 RESTART_S = 0.5
 """How long a node that exited by itself stays down."""
 
@@ -31,6 +33,7 @@ class FaultContext:
 
     def __init__(self, sim: Simulation, history: History | None = None) -> None:
         self.sim = sim
+        self.moments = Moments(sim)
         self._history = history
         self.rotten: set[str] = set()
         """Nodes whose disk was corrupted."""

@@ -30,6 +30,8 @@ class FaultInjector:
         self.fault = fault
         self.evidence = 0
         self.detail = ""
+        self.occasion = ""
+        """The moment that the fault has waited for, in words."""
         self.possible = False
         """Whether the fault could have had an effect at some time. If not, it is skipped instead of recorded."""
         self.began_s = self.sim.now

@@ -1,13 +1,21 @@
-"""Faults of processes: killed, without power, paused, slow, or with a damaged data directory."""
+"""Faults of processes: killed, drained, without power, paused, slow, or with a damaged data directory."""
 
+import asyncio
+from contextlib import suppress
 from typing import ClassVar
 
+from quorate.consensus import StoreError
 from quorate.consensus.storage.set_aside import next_folder
-from quorate.jepsen_like.simulation import Simulation
+from quorate.jepsen_like.nemesis.fault import Moment
+from quorate.jepsen_like.nemesis.planning import ELECTED
+from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.simulation.disk import SimDisk
 
 from .context import Inapplicable
-from .injector import FaultInjector
+from .injector import LOOK_S, FaultInjector
+
+DRAIN_S = 5.0
+"""The deadline of a drain."""
 
 
 class Stop(FaultInjector):
@@ -82,8 +90,6 @@ class StopWhenElected(FaultInjector):
     So a leader comes back with entries that no other node has, among nodes that have only just voted for it.
     """
 
-    period_s = 0.01
-
     def aim(self) -> tuple[str, ...]:
         leader = self.sim.leader()
         if leader is None or not self.context.runs(leader):
@@ -94,24 +100,15 @@ class StopWhenElected(FaultInjector):
         self._links = [(a, b) for a in self.sim.names for b in self.sim.names if a != b]
         for link in self._links:
             self.context.shape(self, link, latency_s=max(0.0, self.fault.amount))
-        self._waits = True
+        self._waiting = asyncio.create_task(self._stop_the_rest(), name=self.fault.kind)
         self._stop(self.nodes[:1])
         self.possible = True
 
-    def act(self) -> None:
-        elected = [name for name in self.nodes if self._leads(name)]
-        if self._waits and elected:
-            self._waits = False
+    async def _stop_the_rest(self) -> None:
+        elected = await self.context.moments.wait(Moment(self.fault.for_s, ELECTED))
+        if elected is not None:
             self._stop(tuple(name for name in self.nodes if self.context.runs(name)))
-            self.detail += f", {elected[0]} had just been elected"
-
-    def _leads(self, name: str) -> bool:
-        """Whether a node considers itself the leader. The others may not know yet."""
-        return (
-            self.context.runs(name)
-            and self.sim.ready(name)
-            and self.sim.node(name).store.status().role == "leader"
-        )
+            self.detail += f", {elected.node} had just been elected"
 
     def _stop(self, names: tuple[str, ...]) -> None:
         for name in names:
@@ -124,8 +121,68 @@ class StopWhenElected(FaultInjector):
         """The evidence is recorded when the processes are killed."""
 
     def undo(self) -> None:
+        self._waiting.cancel()
         for link in self._links:
             self.context.unshape(self, link)
+        self.context.let_up(self, self.nodes)
+
+
+class Drain(FaultInjector):
+    """Stops processes as SIGTERM does. In a rolling restart, each has a session again before the next one stops.
+
+    The fault lasts until one has stopped. A process that is still stopping at the end is killed, as after a grace period.
+    """
+
+    needs: ClassVar[str] = "stopping"
+
+    def fits(self, name: str) -> bool:
+        return super().fits(name) and self.sim.ready(name)
+
+    def inject(self) -> None:
+        self._stopping: tuple[str, int] | None = None  # a node and its boot
+        self._task = asyncio.create_task(self._restart(), name=self.fault.kind)
+
+    async def _restart(self) -> None:
+        sim = self.sim
+        for name in self.nodes:
+            if self.context.runs(name) and sim.ready(name):
+                await self._stop(name)
+            if self.fault.kind == "restart-rolling":
+                self.context.let_up(self, [name])
+                while not (sim.ready(name) and sim.node(name).store.status().session):
+                    await sim.run_for(LOOK_S)
+
+    async def _stop(self, name: str) -> None:
+        boot = self.sim.boot(name)
+        self._stopping = name, boot
+        try:
+            with suppress(StoreError):  # another fault may keep it from the store
+                await self.sim.start(name, self.sim.node(name).drain(DRAIN_S))
+            if self.sim.boot(name) == boot:
+                await self.sim.stop(name, drain_s=None, cancel=True)
+        except (NodeDied, NodeIsDown):
+            pass  # another fault was faster
+        except Exception as error:  # noqa: BLE001 -- it is a finding
+            self.context.findings.append(f"{name} could not be stopped at {self.sim.now:.3f} s: {error!r}")
+        self._stopped(name)
+
+    def _stopped(self, name: str) -> None:
+        if self._stopping == (name, self.sim.boot(name)):
+            self.context.hold_down(self, name)
+            if self.sim.running(name):
+                self.sim.kill(name)
+        self._stopping = None
+        self.evidence += 1
+        self.detail = f"{self.evidence} stopped with SIGTERM"
+
+    def observe(self) -> None:
+        """The evidence is recorded when a process has stopped."""
+
+    def undo(self) -> None:
+        self._task.cancel()
+        if self._stopping is not None:
+            self._stopped(self._stopping[0])
+            self.detail += ", the last of them killed before it was done"
         self.context.let_up(self, self.nodes)
 
 
