@@ -13,7 +13,7 @@ import typer
 
 from . import calls, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
-from .rows import failover, messages, names, scale, sql, writes
+from .rows import failover, messages, names, scale, simulation, sql, writes
 from .site import TINY, Size
 
 ROW_LIMIT_S = 300.0
@@ -25,6 +25,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "failover": failover.rows,
     "sql": sql.rows,
     "scale": scale.rows,
+    "simulation": simulation.rows,
 }
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 
