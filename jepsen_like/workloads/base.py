@@ -141,10 +141,6 @@ class Workload(ABC):
             return bool(await self.act(context, node, process, PlannedOp.from_json(op)))
         except Skipped:
             return None
-        except RuntimeError as error:
-            if f"node {context.full(node)} is stopping" not in str(error):
-                raise
-            return False  # the client ends with its node
 
 
 def planned(

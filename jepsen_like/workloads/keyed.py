@@ -29,13 +29,13 @@ ASKED_AGAIN = 40  # keys at the end, of all ages
 
 
 class KeyedLedger(EntityWithoutHandOver, Durable):
-    """Keeps its ids by their places, so an id that is entered twice shows."""
+    """Keeps its ids by their places, so an id that is entered twice shows. Each write moves the end, so a late one cuts ids off."""
 
     def take_over(self, state: list[int] | None) -> None:
-        super().take_over(list(self.state["ids"].values()))
+        super().take_over(list(self.state["ids"].values())[: min(self.state["end"], default=None)])
 
     async def keep(self, ids: list[int]) -> None:
-        self.state["ids"][len(ids)] = -ids[-1]
+        self.state["ids"][len(ids)], self.state["end"] = -ids[-1], {len(ids): True}
         await self.context.sleep(MIDWAY_S)
         self.state["ids"][len(ids)] = ids[-1]
 
@@ -44,7 +44,7 @@ class LedgerThatSaves(KeyedLedger):
     """Saves each id before it replies, and crashes in between for some."""
 
     async def keep(self, ids: list[int]) -> None:
-        self.state["ids"][len(ids)] = ids[-1]
+        self.state["ids"][len(ids)], self.state["end"] = ids[-1], {len(ids): True}
         await self.state.save()
         await self.context.sleep(MIDWAY_S)
         if ids[-1] % CRASH_EVERY == 0:

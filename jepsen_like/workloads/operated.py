@@ -272,7 +272,7 @@ class OperatedWorkload(PartitionedWorkload):
         context.sim.configure(name, exports=self._next_exports, version="2")
         self._deployed.add(name)
         with suppress(NodeDied, NodeIsDown):
-            await context.sim.stop(name, drain_s=deadline_s)
+            await context.sim.stop(name, drain_s=deadline_s, cancel=True)
             context.sim.restart(name)
 
     # -- the end -------------------------------------------------------------------------------------------

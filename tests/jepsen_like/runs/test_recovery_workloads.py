@@ -1,0 +1,113 @@
+"""The operated and the stores workload, and the absence at the end of the memory workload: what they reach, and what they find."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pytest
+
+from quorate.jepsen_like.history import Completion, History
+from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.runs.runner import RunSpec, run
+from quorate.jepsen_like.workloads import PlannedOp
+from quorate.jepsen_like.workloads.absence import ENDINGS, EXPIRED, MERGED, REFUSED, check_absence
+from quorate.jepsen_like.workloads.operated import DRAFTS, SLOW, check_chores, check_drafts
+from quorate.jepsen_like.workloads.stores import Database
+from quorate.registry.states.port import Changes, Fence
+
+
+def require_valid(record: RunRecord) -> None:
+    assert record.outcome == "valid", [str(one) for one in record.verdicts if not one]
+
+
+def drafts(steps: Sequence[tuple[str, Completion]], left: list[int]) -> str:
+    """The verdict on operations of one draft that follow each other. The id of an entry is its place, from 1 on."""
+    history = History()
+    for place, (f, outcome) in enumerate(steps, 1):
+        history.complete(place, history.invoke(place, place, f, DRAFTS[0], {"id": place}), outcome)
+    for key in DRAFTS:
+        history.note(99, "witness", "left", key, left if key == DRAFTS[0] else [])
+    return check_drafts(history).outcome
+
+
+ENTERED, REMOVED, IN_DOUBT = ("draft", "ok"), ("remove", "ok"), ("remove", "info")
+
+
+@pytest.mark.parametrize(
+    ("steps", "valid", "invalid"),
+    [
+        ([ENTERED], [[1]], [[], [1, 1], [1, 7]]),
+        ([("draft", "fail")], [[]], [[1]]),
+        ([("draft", "info"), REMOVED], [[], [1]], [[1, 1]]),
+        ([ENTERED, REMOVED, ENTERED], [[3]], [[], [1, 3]]),
+        ([ENTERED, ("remove", "fail")], [[1]], [[]]),
+        ([IN_DOUBT, ENTERED], [[], [2]], [[2, 2]]),
+        ([IN_DOUBT, REMOVED, ENTERED], [[3]], [[]]),
+    ],
+)
+def test_a_draft_has_what_was_entered_since_its_last_removal(
+    steps: Sequence[tuple[str, Completion]], valid: list[list[int]], invalid: list[list[int]]
+) -> None:
+    assert {drafts(steps, left) for left in valid} == {"valid"}
+    assert {drafts(steps, left) for left in invalid} == {"invalid"}
+
+
+def noted(f: str, *values: Any) -> History:
+    history = History()
+    for value in values:
+        history.note(0, "witness", f, "key", value)
+    return history
+
+
+def test_runs_that_overlap_and_a_sixth_attempt_are_invalid() -> None:
+    assert [one.outcome for one in check_chores(noted("deadly", *[2.0] * 5))] == ["valid"]
+    assert [one.outcome for one in check_chores(noted("deadly", *[2.0] * 6))] == ["invalid"]
+    assert [one.outcome for one in check_chores(noted("tardy", {"overlaps": True}))] == ["invalid"]
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"words": ["later"]}, {"ending": EXPIRED}, {"parked": 1}, {"regained": False}], ids=str
+)
+def test_an_absence_with_another_end_is_invalid(wrong: dict[str, Any]) -> None:
+    right = {"ending": MERGED, "words": ["later", "left"], "parked": 0, "regained": True}
+    assert [one.outcome for one in check_absence(noted("absence", right))] == ["valid"]
+    assert [one.outcome for one in check_absence(noted("absence", right | wrong))] == ["invalid"]
+
+
+def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
+    calls = [
+        PlannedOp(0.1, client, "act", key, {"id": client + 1})
+        for client, key in enumerate([*SLOW, "ledger/4"])
+    ]
+    later = [PlannedOp(3.0, 0, "stall", SLOW[0], 0.5), PlannedOp(16.0, 0, "hang", SLOW[0], 0.5)]
+    record = run(RunSpec("operated", nodes=3, faults="none", time_s=20.0, operations=(*calls, *later)))
+    require_valid(record)
+    assert "singletons: a stop has cut a message off" in record.marks
+    assert "singletons: a start that hangs is killed" in record.marks
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("ending", "mark"),
+    [
+        (MERGED, "custody: a parked state is merged"),
+        (REFUSED, "custody: the owner has refused a parked state"),
+        (EXPIRED, "custody: a missing state has expired"),
+    ],
+)
+def test_an_absence_ends_as_its_seed_says(ending: str, mark: str) -> None:
+    record = run(RunSpec("memory", nodes=3, seed=ENDINGS.index(ending), faults="none", time_s=1.0))
+    require_valid(record)
+    assert mark in record.marks
+
+
+@pytest.mark.long
+def test_a_database_that_takes_late_writes_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Database._store
+
+    def without_fences(self: Database, owner: bytes, fence: Fence, states: Mapping[bytes, Changes]) -> None:
+        store(self, owner, max(fence, self._fences.get(owner, fence)), states)
+
+    specs = [RunSpec("stores", nodes=3, store="sql", seed=seed, faults="none") for seed in range(10)]
+    require_valid(run(specs[0]))
+    monkeypatch.setattr(Database, "_store", without_fences)
+    assert any(run(spec).outcome == "invalid" for spec in specs)
