@@ -23,6 +23,7 @@ import asyncio
 import gc
 import logging
 import sys
+import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator, MutableSequence
@@ -495,20 +496,21 @@ class SimLoop(asyncio.BaseEventLoop):
 
         Before that, collect garbage: the loop then reports failed tasks whose exception was never retrieved.
         """
-        suspended = self.suspended()
+        tasks = [task for task, _ in self.suspended()]
         gc.collect(0)
+        tasks += filter(
+            _has_not_begun, asyncio.all_tasks(self)
+        )  # processes make their tasks without the loop
         level = logging.root.manager.disable
         logging.disable(logging.CRITICAL)
         self.set_exception_handler(lambda _, context: None)
         try:
-            for task, _ in suspended:
-                task._log_destroy_pending = False  # type: ignore[attr-defined]
-                coro = task.get_coro()
-                if coro is not None:
-                    try:
-                        coro.close()
-                    except BaseException as error:  # noqa: BLE001 -- the simulation is over anyway
-                        log.debug("%r: %r", task, error)
+            with warnings.catch_warnings():
+                warnings.filterwarnings(
+                    "ignore", "coroutine .* was never awaited"
+                )  # there was no time for it
+                for task in tasks:
+                    _close(task)
         finally:
             logging.disable(level)
 
@@ -594,6 +596,21 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def _write_to_self(self) -> None:
         """Do nothing: no other thread has to wake this loop."""
+
+
+def _has_not_begun(task: asyncio.Task[Any]) -> bool:
+    coro: Any = task.get_coro()
+    return getattr(coro, "cr_frame", None) is not None and not getattr(coro, "cr_suspended", True)
+
+
+def _close(task: asyncio.Task[Any]) -> None:
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    coro = task.get_coro()
+    if coro is not None:
+        try:
+            coro.close()
+        except BaseException as error:  # noqa: BLE001 -- the simulation is over anyway
+            log.debug("%r: %r", task, error)
 
 
 def _group_of(handle: Any) -> Group | None:

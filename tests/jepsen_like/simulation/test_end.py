@@ -1,0 +1,39 @@
+"""The end of a simulation."""
+
+import asyncio
+import gc
+import warnings
+from collections.abc import Awaitable
+
+from quorate.core import Process
+from quorate.jepsen_like.simulation import Simulation, simulate
+
+
+async def body(self: Process) -> None:
+    await self.receive()
+
+
+async def wrapped(work: Awaitable[None]) -> None:
+    await work
+
+
+async def forgotten() -> None:
+    """Is called, and never awaited."""
+
+
+def test_only_a_forgotten_await_is_warned_of_and_not_work_that_had_no_time_to_begin() -> None:
+    async def main() -> None:
+        async with Simulation(nodes=1) as sim:
+            sim.pause("n1")
+            sim.node("n1").spawn(body)
+            sim.start("n1", wrapped(asyncio.sleep(1)))
+            forgotten()
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("ignore")
+        gc.collect()  # what earlier tests have left
+        warnings.simplefilter("always", RuntimeWarning)
+        simulate(main)
+        gc.collect()
+
+    assert [str(one.message) for one in caught] == ["coroutine 'forgotten' was never awaited"]
