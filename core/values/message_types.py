@@ -99,6 +99,11 @@ def why_not_whole(kind: Any, names: tuple[str, ...]) -> str | None:
     if is_model(kind):
         lost = "its private attributes would be lost; make them fields, or export quorate.register_type(...) for it"
         return lost if kind.__private_attributes__ else None
+    return _why_not_created(kind, names)
+
+
+@lru_cache(maxsize=1000)  # each node exports the library's messages, and `signature` is slow
+def _why_not_created(kind: Any, names: tuple[str, ...]) -> str | None:
     try:
         inspect.signature(kind).bind(**dict.fromkeys(names))
     except TypeError as error:
