@@ -111,7 +111,12 @@ class Run(Generic[B_co]):
             if not body.fails_by(error):
                 raise
             self.error = error
-        verdicts, windows = body.check(self)
+        if _is_out_of_memory(self.error):
+            doubt = "this computer ran out of memory: use fewer jobs, or a shorter run"
+            checked: Checked = [judge("run", [], 1, "the run did not finish", doubts=[doubt])], []
+        else:
+            checked = body.check(self)
+        verdicts, windows = checked
         if (broken := self.goals.broken()) is not None:
             verdicts.insert(0, broken)
         if self._findings:
@@ -208,6 +213,11 @@ class Run(Generic[B_co]):
             self._figures["testimonies"] = watchdogs.closed
         if sim.trace.lines is not None:
             self._figures["trace"] = sim.trace.lines
+
+
+def _is_out_of_memory(error: BaseException | None) -> bool:
+    """Whether a `MemoryError` has ended a run, directly or as an unhandled error. That says nothing about the cluster."""
+    return error is not None and any(isinstance(one, MemoryError) for one in (error, error.__cause__))
 
 
 def drive(spec: RunSpec, make_body: Callable[[RunSpec], B_co], *, trace: bool = False) -> Run[B_co]:

@@ -165,6 +165,28 @@ def test_a_run_that_breaks_off_is_invalid(
     assert why in verdict_of(record, "run").problems[0]
 
 
+def _exhaust_memory() -> None:
+    raise MemoryError
+
+
+async def _exhaust_memory_now(*_: Any) -> None:
+    _exhaust_memory()
+
+
+async def _exhaust_memory_soon(self: RegistryWorkload, context: RunContext) -> None:
+    context.sim.loop.call_soon(_exhaust_memory)
+
+
+@pytest.mark.parametrize("broken", [_exhaust_memory_now, _exhaust_memory_soon])
+def test_a_run_that_has_no_memory_left_is_unknown(
+    monkeypatch: pytest.MonkeyPatch, broken: Callable[..., Any]
+) -> None:
+    monkeypatch.setattr(RegistryWorkload, "begin", broken)
+    record = run(replace(SPEC, faults="none"))
+    assert record.outcome == "unknown"
+    assert "out of memory" in verdict_of(record, "run").summary
+
+
 def test_a_run_that_never_ends_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RegistryWorkload, "begin", _lead_nowhere)
     monkeypatch.setattr("quorate.jepsen_like.runs.driver.LIMIT_S", 5.0)
