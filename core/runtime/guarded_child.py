@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from contextvars import Context
@@ -63,7 +64,61 @@ def python() -> str:
     return beside if embedded and os.path.exists(beside) else sys.executable
 
 
-class GuardedChild:
+class Leased(ABC):
+    """Sends the deadlines of a lease to the guard of a child, real or simulated. `now()` is the guard's clock."""
+
+    def __init__(self, lasts_s: Callable[[], float], now: Callable[[], float]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._lasts_s = lasts_s
+        self._now = now
+        self._stops = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._over = asyncio.Event()
+        self.ending: Ending | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether it has neither ended, nor been told to."""
+        return self.ending is None and not self._stops
+
+    def stop(self) -> None:
+        """Send SIGTERM to the command and all that it has started, and SIGKILL after `grace_s`."""
+        self._stops = True
+        self._renew()
+
+    def kill(self) -> None:
+        self._lasts_s = lambda: 0.0
+        self.stop()
+
+    async def ended(self) -> Ending:
+        """Wait until nothing is left of the command."""
+        await self._over.wait()
+        assert self.ending is not None
+        return self.ending
+
+    def _renew(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.ending is not None:
+            return
+        now = self._now()  # first, so that a pause between the two readings makes the deadline earlier
+        left_s = self._lasts_s() - KILL_S
+        self._order(now + left_s, self._stops)
+        least_s, most_s = RENEW_S
+        again_s = min(max(left_s / 8, least_s), most_s) if left_s > 0 else most_s
+        self._timer = self._loop.call_later(again_s, self._renew, context=Context())
+
+    @abstractmethod
+    def _order(self, deadline: float, stops: bool) -> None:
+        """Tell the guard when to kill the child, and whether to stop it."""
+
+    def _ended(self, ending: Ending) -> None:
+        self.ending = ending
+        self._renew()
+        self._over.set()
+
+
+class GuardedChild(Leased):
     """Runs a command for as long as `lasts_s()`, the seconds that are left of a lease, is positive. Use it on one event loop.
 
     `environment` is added to that of this process. The command shares stdout and stderr with it, and with `stdin` also that.
@@ -81,12 +136,7 @@ class GuardedChild:
         stdin: bool = False,
         fds: Sequence[int] = (),
     ) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._lasts_s = lasts_s
-        self._stops = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._over = asyncio.Event()
-        self.ending: Ending | None = None
+        super().__init__(lasts_s, guard.now)
         with ExitStack() as own, ExitStack() as lent:
             # The end for reading stays open here too, so that a write never raises SIGPIPE.
             orders, self._orders = (_kept(own, fd) for fd in os.pipe())
@@ -119,38 +169,9 @@ class GuardedChild:
             self._lent.close()
             self._ended(Ending(guard.REFUSED, errno.EAGAIN))
 
-    @property
-    def running(self) -> bool:
-        """Whether it has neither ended, nor been told to."""
-        return self.ending is None and not self._stops
-
-    def stop(self) -> None:
-        """Send SIGTERM to the command and all that it has started, and SIGKILL after `grace_s`."""
-        self._stops = True
-        self._renew()
-
-    def kill(self) -> None:
-        self._lasts_s = lambda: 0.0
-        self.stop()
-
-    async def ended(self) -> Ending:
-        """Wait until nothing is left of the command."""
-        await self._over.wait()
-        assert self.ending is not None
-        return self.ending
-
-    def _renew(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if self.ending is not None:
-            return
-        now = guard.now()  # first, so that a pause between the two readings makes the deadline earlier
-        left_s = self._lasts_s() - KILL_S
+    def _order(self, deadline: float, stops: bool) -> None:
         with suppress(BlockingIOError):
-            os.write(self._orders, guard.ORDER.pack(now + left_s, self._stops))
-        least_s, most_s = RENEW_S
-        again_s = min(max(left_s / 8, least_s), most_s) if left_s > 0 else most_s
-        self._timer = self._loop.call_later(again_s, self._renew, context=Context())
+            os.write(self._orders, guard.ORDER.pack(deadline, stops))
 
     def _attend(self, start: "Callable[[], subprocess.Popen[bytes]]", reports: int) -> None:
         """In the thread. The guard reports when nothing is left. Without a report, the pipe ends when the backstop has exited too."""
@@ -179,10 +200,8 @@ class GuardedChild:
         """In the thread, before the end is announced."""
 
     def _ended(self, ending: Ending) -> None:
-        self.ending = ending
-        self._renew()
+        super()._ended(ending)
         self._own.close()
-        self._over.set()
 
 
 def _kept(stack: ExitStack, fd: int) -> int:
