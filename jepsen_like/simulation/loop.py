@@ -167,7 +167,7 @@ _GROUP: ContextVar[Group | None] = ContextVar("simulated process")  # if unset: 
 
 
 @contextmanager
-def acting_for(group: Group) -> Iterator[None]:
+def acting_for(group: Group | None) -> Iterator[None]:
     """Make everything that is started in this block belong to the process `group`."""
     token = _GROUP.set(group)
     try:
@@ -193,6 +193,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self.limit_s: float | None = None
         self.shuffler: Shuffler | None = None
         self.connector: Connector | None = None
+        self.executor: Callable[..., asyncio.Future[Any]] | None = None  # implements `run_in_executor`
         self._run_queue: deque[SimHandle | SimTimer] = deque()
         self._timers: list[tuple[float, int, SimTimer]] = []
         self._sequence = 0
@@ -529,7 +530,9 @@ class SimLoop(asyncio.BaseEventLoop):
     # -- not simulated, or only in part --------------------------------------------------------------------
 
     def run_in_executor(self, executor: Any, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
-        raise NotSimulated("a thread", caller())
+        if self.executor is None:
+            raise NotSimulated("a thread", caller())
+        return self.executor(executor, func, *args)
 
     async def subprocess_exec(self, *args: Any, **kwargs: Any) -> Any:
         raise NotSimulated("a subprocess", caller())
