@@ -2,8 +2,10 @@
 
 `loop.py` is the event loop. `network.py`, `links.py` and `stream.py` are the network, `disk.py` the disks and
 `clock.py` the clocks. `database.py` and `tables.py` are the database of the store "sql".
-`tape.py` makes every random choice. `guard.py` forbids what is not simulated. `trace.py`
-computes a hash of a run, to compare it with others.
+`tape.py` makes every random choice. `trace.py` computes a hash of a run, to compare it with others.
+
+Users' code needs no ports: `guard.py` leads its calls of the standard library to `program.py`, and refuses the rest.
+`threads.py` runs its blocking functions, and `children.py` those that have a process of their own.
 """
 
 from .clock import SimClock, WorldClock

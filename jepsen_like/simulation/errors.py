@@ -3,14 +3,15 @@
 QuorateError
 └── SimulationError
     ├── Hang           all tasks wait and nothing is scheduled, or the run takes too long
-    ├── NotSimulated   the code used something real, such as a thread, which a seed cannot decide
+    ├── NotSimulated   the code used something real, such as a socket, which a seed cannot decide
     ├── NodeIsDown     the node is not running, or is not open yet
     └── NodeDied       the simulated process exited before a task that was started in it was done
 """
 
 import os
 import sys
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, ClassVar
 
 from quorate.core import QuorateError
 
@@ -23,18 +24,41 @@ class Hang(SimulationError):
     """The run cannot finish, or does not finish in time.
 
     Usually tasks wait while nothing is scheduled: a lost wake-up, a deadlock, or a wait for a killed process. The
-    message has the stacks of the waiting tasks.
+    message has the stacks of the waiting tasks. Or a blocking function never sleeps, and the message has its line.
     """
 
 
+_ADVICE = {  # by a word in the name of what was used
+    "the library": "Use the ports of the node's Runtime instead, so that the seed decides what happens.",
+    "a thread": "Write `await asyncio.to_thread(function)`, or export the function with @quorate.only_one.",
+    "an executor": "Write `await asyncio.to_thread(function)`, or pass None as the executor.",
+    "subprocess": "In the test, replace the function that starts it with one that returns its result.",
+    "TLS": "Connect without TLS in the test.",
+    "signal": "Install the handler outside of the code under test. `await sim.stop(name)` stands for SIGTERM.",
+    "uuid1": "Write uuid.uuid4().",
+    "_time": "Write time.perf_counter().",
+    "sleep": "Write `await asyncio.sleep(seconds)`.",
+    "a wait": "Wait in `await asyncio.to_thread(...)`, or use asyncio's Event or Queue.",
+}
+_OF_SOCKETS = (
+    "In the test, replace the client with an object in memory, such as a FencedTable for a database. "
+    "Between nodes, asyncio.open_connection and start_server work."
+)
+
+
 class NotSimulated(SimulationError):
-    """Code in the simulation used something real. The message names it and the line of the call."""
+    """Code in the simulation used something real. The message names it, the line of the call, and what to write instead.
+
+    It ends the run even if the code catches it, because the run would no longer test that code.
+    """
+
+    listener: ClassVar[Callable[[BaseException], None] | None] = None  # set while a simulation runs
 
     def __init__(self, what: str, where: str = "") -> None:
-        super().__init__(
-            f"{what} is not simulated{f' ({where})' if where else ''}. Use the ports of the node's Runtime instead, "
-            "so that the seed decides what happens."
-        )
+        advice = next((text for word, text in _ADVICE.items() if word in what), _OF_SOCKETS)
+        super().__init__(f"{what} is not simulated ({where or caller()}). {advice}")
+        if NotSimulated.listener is not None:
+            NotSimulated.listener(self)
 
 
 def short_path(path: str) -> str:
@@ -50,12 +74,12 @@ _BETWEEN = frozenset(
         "concurrent",
         "contextlib",
         "multiprocessing",
+        "queue",
         "random",
         "secrets",
         "socket",
         "ssl",
         "subprocess",
-        "tempfile",
         "threading",
         "uuid",
     ]
@@ -64,11 +88,21 @@ _BETWEEN = frozenset(
 
 def frame_of_caller(frame: Any) -> Any:
     """Return the first frame, from this one outwards, that is neither in the simulation nor in `_BETWEEN`."""
-    while frame.f_back is not None and (
-        package_of(frame) in _BETWEEN or frame.f_globals.get("__package__") == __package__
-    ):
+    while frame.f_back is not None and (package_of(frame) in _BETWEEN or in_simulation(frame)):
         frame = frame.f_back
     return frame
+
+
+def frames_of_program(frame: Any) -> Iterator[Any]:
+    """Yield the frames from that of the caller outwards, as far as the simulation, which has called the outermost."""
+    frame = frame_of_caller(frame)
+    while frame is not None and not in_simulation(frame):
+        yield frame
+        frame = frame.f_back
+
+
+def in_simulation(frame: Any) -> bool:
+    return bool(frame.f_globals.get("__package__") == __package__)
 
 
 def package_of(frame: Any) -> str:
@@ -80,9 +114,16 @@ def place(frame: Any) -> str:
     return f"{short_path(frame.f_code.co_filename)}:{frame.f_lineno} in {frame.f_code.co_name}"
 
 
-def caller() -> str:
-    """Return the line of the program that made the call."""
-    return place(frame_of_caller(sys._getframe(1)))
+def caller(frame: Any = None) -> str:
+    """Return the user's own line that led to a call. If there is none, return the line of the library that made it."""
+    frame = frame or sys._getframe(1)
+    return place(next(filter(_is_users, frames_of_program(frame)), frame_of_caller(frame)))
+
+
+def _is_users(frame: Any) -> bool:
+    package, folders = package_of(frame), frame.f_code.co_filename.split(os.sep)
+    installed = "site-packages" in folders or "dist-packages" in folders
+    return not (installed or package == "quorate" or package in sys.stdlib_module_names)
 
 
 class NodeIsDown(SimulationError):

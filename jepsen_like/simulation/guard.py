@@ -1,15 +1,19 @@
-"""Forbids what a seed cannot decide: real clocks, randomness, threads, sockets and subprocesses.
+"""Leads the standard library's clocks, randomness and waits into the simulation, and forbids what a seed cannot decide.
 
-While a simulation runs, the functions below raise `NotSimulated`, which names the function and the line of the call.
-Some modules of the standard library may still call them (`logging`, for example, adds the time to its records), and so
-may test tools.
+While a simulation runs, what a call does depends on the caller:
 
-Not detected are functions that were bound to another name before (`from time import time`), `datetime.now()`, and
-extension modules that call the operating system directly. They make two runs of one seed differ in their trace hashes.
+* Users' code, and the packages that it calls, get the simulated result (`program.py`), or `NotSimulated`.
+* Quorate itself gets `NotSimulated`, because it has to use its ports.
+* Test tools, log handlers, imports and other threads get the real result.
+
+Logging and imports are real because they differ between a run and its replay, so they must not draw from the seed.
+Not detected are extension modules that call the operating system directly, and generators that were seeded before the
+run. They make two runs of one seed differ in their trace hashes.
 """
 
 import os
 import random
+import signal
 import socket
 import subprocess
 import sys
@@ -17,42 +21,28 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, date, datetime, tzinfo
+from functools import cache, partial
 from typing import Any
 
-from .errors import NotSimulated, frame_of_caller, package_of, place
+from .errors import NotSimulated, frame_of_caller, frames_of_program, package_of, place
+from .loop import SimLoop
+from .native import Attribute, ClassMethod, Method, Patch, Redirect
+from .program import RUNNING, Program, Waiter
+from .threads import CURRENT
 
-_TIME = (
-    "time",
-    "time_ns",
-    "monotonic",
-    "monotonic_ns",
-    "perf_counter",
-    "perf_counter_ns",
-    "process_time",
-    "process_time_ns",
-    "thread_time",
-    "thread_time_ns",
-    "clock_gettime",
-    "clock_gettime_ns",
-    "sleep",
-)
-_RANDOM = (
-    "random", "uniform", "randint", "choice", "choices", "sample", "shuffle", "randrange", "getrandbits", "randbytes",
-    "gauss", "normalvariate", "expovariate", "betavariate", "triangular", "seed",
-)  # fmt: skip
 _TOOLS = frozenset(
     [
-        "logging",
         "warnings",
         "traceback",
         "linecache",
+        "tempfile",
         "pytest",
         "_pytest",
         "pluggy",
         "hypothesis",
         "coverage",
-        "importlib",
         "tracemalloc",
         "cProfile",
         "faulthandler",
@@ -60,63 +50,258 @@ _TOOLS = frozenset(
         "rich",
     ]
 )
+_TOOLS_WITH_CALLEES = frozenset(["importlib", "logging", "bdb"])
+_WALL_CLOCKS = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
+_FORBIDDEN = (
+    *((time, f"{name}{unit}", f"time.{name}{unit}()") for name in ("process_time", "thread_time") for unit in ("", "_ns")),
+    (uuid, "uuid1", "uuid.uuid1()"),
+    (threading.Thread, "start", "a thread"),
+    (socket.socket, "__init__", "a socket"),
+    *((socket, name, f"socket.{name}()") for name in ("socketpair", "getaddrinfo", "gethostbyname")),
+    (subprocess.Popen, "__init__", "a subprocess"),
+    *((os, name, "a subprocess") for name in ("system", "fork", "posix_spawn")),
+)  # fmt: skip
+# As they are at import: a test may have replaced the attributes of the modules when the first simulation runs.
+_TIME, _OS, _RANDOM = dict(vars(time)), dict(vars(os)), dict(vars(random))
+
+Simulated = Callable[..., Any]
+"""Gets the `Program`, the real function, and the arguments of the call."""
 
 
 @contextmanager
-def guarded() -> Iterator[None]:
-    """Forbid these functions in this thread until the end of the block."""
-    undo: list[tuple[Any, str, Any]] = []
-    thread = threading.get_ident()
-
-    def forbid(owner: Any, name: str, what: str) -> None:
-        real = getattr(owner, name, None)
-        if real is None:
-            return
-        undo.append((owner, name, real))
-        setattr(owner, name, _guard(real, what, thread))
-
-    try:
-        for name in _TIME:
-            forbid(time, name, f"time.{name}()")
-        for name in _RANDOM:
-            forbid(random, name, f"random.{name}()")
-        forbid(random, "_urandom", "the system's randomness")
-        undo.append((random.Random, "seed", random.Random.seed))
-        setattr(random.Random, "seed", _guard_seed(random.Random.seed, thread))  # noqa: B010 -- mypy refuses the other
-        forbid(os, "urandom", "os.urandom()")
-        forbid(os, "getrandom", "os.getrandom()")
-        forbid(uuid, "uuid1", "uuid.uuid1()")
-        forbid(uuid, "uuid4", "uuid.uuid4()")
-        forbid(threading.Thread, "start", "a thread")
-        forbid(socket.socket, "__init__", "a socket")
-        for name in ("socketpair", "getaddrinfo", "gethostbyname", "gethostname"):
-            forbid(socket, name, f"socket.{name}()")
-        forbid(subprocess.Popen, "__init__", "a subprocess")
-        yield
-    finally:
-        for owner, name, real in reversed(undo):
-            setattr(owner, name, real)
+def guarded(loop: SimLoop) -> Iterator[None]:
+    """Simulate the standard library in this thread until the end of the block. Raises what has ended the run early."""
+    program, outer = Program(loop), RUNNING.program
+    loop.executor = partial(_in_executor, program)
+    with _patches().applied():
+        program.seed(0)
+        RUNNING.program = program
+        try:
+            yield
+        except Exception:
+            if program.failure is None:
+                raise
+        finally:
+            RUNNING.program = outer
+            program.close()
+    if program.failure is not None:
+        raise program.failure
 
 
-def _guard(real: Callable[..., Any], what: str, thread: int) -> Callable[..., Any]:
-    def guard(*args: Any, **kwargs: Any) -> Any:
-        if threading.get_ident() == thread:
-            frame = frame_of_caller(sys._getframe(1))
-            if package_of(frame) not in _TOOLS:
-                raise NotSimulated(what, place(frame))
-        return real(*args, **kwargs)
-
-    return guard
+def running_program() -> Program:
+    """Return the program of the simulation that this thread belongs to."""
+    assert RUNNING.program is not None
+    return RUNNING.program
 
 
-def _guard_seed(real: Callable[..., None], thread: int) -> Callable[..., None]:
-    """Forbid generators without a seed, which take one from the operating system."""
-    unseeded = _guard(real, "random.Random() without a seed", thread)
+# -- who calls ---------------------------------------------------------------------------------------------
 
-    def seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-        if a is None and type(self) is not random.SystemRandom:
-            unseeded(self, a, version)
-        else:
-            real(self, a, version)
 
-    return seed
+def _program_of_caller(what: str) -> Program | None:
+    """Return None if the caller gets the real thing. Raises `NotSimulated` if the caller is the library."""
+    program = RUNNING.program
+    if program is None:
+        return None
+    frame = frame_of_caller(sys._getframe(1))
+    if package_of(frame) in _TOOLS:
+        return None
+    if any(package_of(one) in _TOOLS_WITH_CALLEES for one in frames_of_program(frame)):
+        return None
+    if package_of(frame) == "quorate" and not frame.f_globals["__name__"].startswith("quorate.integrations"):
+        raise NotSimulated(f"{what} in the library", place(frame))
+    return program
+
+
+def _simulating(what: str, simulated: Simulated) -> Callable[[Any], Callable[..., Any]]:
+    def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            program = _program_of_caller(what)
+            return real(*args, **kwargs) if program is None else simulated(program, real, *args, **kwargs)
+
+        return call
+
+    return wrap
+
+
+def _forbidding(what: str) -> Callable[[Any], Callable[..., Any]]:
+    def refuse(*args: object, **kwargs: object) -> None:
+        raise NotSimulated(what)
+
+    return _simulating(what, refuse)
+
+
+def _fail(error: BaseException) -> None:
+    if RUNNING.program is not None and RUNNING.program.loop.is_running():
+        RUNNING.program.fail(error)
+
+
+# -- clocks ------------------------------------------------------------------------------------------------
+
+
+def _clocks() -> Iterator[Patch]:
+    def by_id(program: Program, clock: int) -> float:
+        return program.place().wall() if clock in _WALL_CLOCKS else program.place().monotonic()
+
+    readers: dict[str, Callable[..., float]] = {
+        "time": lambda program: program.place().wall(),
+        "monotonic": lambda program: program.place().monotonic(),
+        "perf_counter": lambda program: program.place().monotonic(),
+        "clock_gettime": by_id,
+    }
+    for name, read in readers.items():
+        if name in _TIME:
+            yield Redirect(_TIME[name], _simulating(f"time.{name}()", partial(_seconds, read)))
+            yield Redirect(_TIME[f"{name}_ns"], _simulating(f"time.{name}_ns()", partial(_nanoseconds, read)))
+    yield Redirect(_TIME["sleep"], _simulating("time.sleep()", lambda program, _, s: program.sleep(s)))
+    for name in ("gmtime", "localtime", "ctime"):
+        yield Redirect(_TIME[name], partial(_now_by_default, 0, _TIME["time"]))
+    yield Redirect(_TIME["asctime"], partial(_now_by_default, 0, _TIME["localtime"]))
+    yield Redirect(_TIME["strftime"], partial(_now_by_default, 1, _TIME["localtime"]))
+    yield ClassMethod(datetime, "now", _now, _fail)
+    yield ClassMethod(datetime, "utcnow", _utcnow, _fail)
+    yield ClassMethod(date, "today", _today, _fail)
+
+
+def _seconds(read: Callable[..., float], program: Program, real: object, *args: object) -> float:
+    return read(program, *args)
+
+
+def _nanoseconds(read: Callable[..., float], program: Program, real: object, *args: object) -> int:
+    return round(read(program, *args) * 1e9)
+
+
+def _now_by_default(position: int, now: Callable[[], object], real: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*args: object) -> Any:
+        return (
+            real(*args[:position], now())
+            if args[position:] in ((), (None,)) and len(args) >= position
+            else real(*args)
+        )
+
+    return call
+
+
+def _now(real: Callable[..., datetime], cls: type[datetime], tz: tzinfo | None = None) -> datetime:
+    program = _program_of_caller("datetime.now()")
+    return real(tz) if program is None else cls.fromtimestamp(program.place().wall(), tz)
+
+
+def _utcnow(real: Callable[[], datetime], cls: type[datetime]) -> datetime:
+    program = _program_of_caller("datetime.utcnow()")
+    return real() if program is None else cls.fromtimestamp(program.place().wall(), UTC).replace(tzinfo=None)
+
+
+def _today(real: Callable[[], date], cls: type[date]) -> date:
+    program = _program_of_caller("date.today()")
+    return real() if program is None else cls.fromtimestamp(program.place().wall())
+
+
+# -- randomness --------------------------------------------------------------------------------------------
+
+
+def _randomness(outside: random.Random) -> Iterator[Patch]:
+    """The generator of the module `random` follows the seed. Those who get real results draw from `outside` meanwhile."""
+
+    def token(program: Program, real: object, size: int, flags: int = 0) -> bytes:
+        return program.entropy.token(size)
+
+    def drawing(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+        return _simulating("the module random", lambda program, _, *args: real(*args))(getattr(outside, name))
+
+    def seeding(real: Callable[..., None]) -> Callable[..., None]:
+        def seed(self: object, value: object = None) -> None:
+            if value is None and (program := _program_of_caller("random.Random() without a seed")):
+                value = int.from_bytes(program.entropy.token(16))
+            real(self, value)
+
+        return seed
+
+    for name in ("urandom", "getrandom"):  # `secrets` and `uuid4` use the first
+        if name in _OS:
+            yield Redirect(_OS[name], _simulating("the system's randomness", token))
+    for name in ("random", "getrandbits"):  # all other functions of the module use these
+        yield Attribute(_RANDOM[name].__self__, name, partial(lambda name, _: _RANDOM[name], name))
+        yield Redirect(_RANDOM[name], partial(drawing, name))
+    yield Method(random.Random.__mro__[1], "seed", seeding)
+
+
+# -- threads and processes ---------------------------------------------------------------------------------
+
+
+def _in_executor(program: Program, executor: object, function: Callable[..., Any], *args: object) -> Any:
+    _program_of_caller("a thread")
+    if executor is not None:
+        raise NotSimulated("an executor of your own")
+    return program.in_thread(function, *args)
+
+
+def _waiting(real: Callable[[], object]) -> Callable[[], object]:
+    def allocate() -> object:
+        waits = sys._getframe(1).f_code is threading.Condition.wait.__code__ and not CURRENT.starts
+        program = _program_of_caller("a wait") if waits else None
+        return real() if program is None else Waiter(program)
+
+    return allocate
+
+
+def _signal(program: Program, real: object, number: int, handler: object) -> object:
+    if (install := program.place().signal) is None:
+        raise NotSimulated("a signal")
+    return install(number, handler)
+
+
+def _host_name(program: Program, real: object) -> str:
+    group = program.place().group
+    return "localhost" if group is None else group.name
+
+
+class _Patches:
+    """All changes of the interpreter. They are applied while any thread runs a simulation."""
+
+    def __init__(self) -> None:
+        self._outside = random.Random(0)
+        self._all = [
+            *_clocks(),
+            *_randomness(self._outside),
+            Attribute(threading, "_allocate_lock", _waiting),
+            Attribute(signal, "signal", _simulating("a signal", _signal)),
+            Attribute(socket, "gethostname", _simulating("socket.gethostname()", _host_name)),
+            *(
+                Attribute(one, name, _forbidding(what))
+                for one, name, what in _FORBIDDEN
+                if hasattr(one, name)
+            ),
+            Attribute(NotSimulated, "listener", lambda _: _fail),
+        ]
+        self._lock = threading.Lock()
+        self._users = 0
+        self._undo = ExitStack()
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        with self._lock:
+            if not self._users:
+                self._apply()
+            self._users += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._users -= 1
+                if not self._users:
+                    self._undo.close()
+
+    def _apply(self) -> None:
+        with ExitStack() as undo:
+            self._outside.setstate(random.getstate())
+            undo.callback(lambda: random.setstate(self._outside.getstate()))
+            for patch in self._all:
+                patch.apply()
+                undo.callback(patch.undo)
+            self._undo = undo.pop_all()
+
+
+@cache
+def _patches() -> _Patches:
+    """They are never freed, because another thread may still be in one of their functions."""
+    return _Patches()

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import logging
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar
 
@@ -13,11 +14,12 @@ from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
 
+from .children import SimChild
 from .clock import SimClock, WorldClock
 from .costs import charged
 from .database import DatabaseServer, Trouble
 from .errors import NodeDied, NodeIsDown, SimulationError, described
-from .guard import guarded
+from .guard import guarded, running_program
 from .hosts import Boot, EventKind, Host, Machine, SimEvent, SimNode, SimStats
 from .links import LinkState
 from .loop import Group, SimLoop
@@ -42,7 +44,7 @@ def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | Non
     """Run `await main()` on simulated time and return its result. If `main` has arguments: `simulate(lambda: main(7))`.
 
     Raises what `main` raises; `Hang` if all tasks wait while nothing is scheduled, or after `limit_s` simulated
-    seconds; `NotSimulated` if code bypasses the ports; `SimulationError` if an exception was not handled.
+    seconds; `NotSimulated` if code uses something real; `SimulationError` if an exception was not handled.
     """
     loop = SimLoop()
     loop.limit_s = limit_s
@@ -51,7 +53,7 @@ def simulate(main: Callable[[], Coroutine[Any, Any, T]], *, limit_s: float | Non
     collecting = gc.isenabled()
     gc.disable()  # the seed does not decide when it runs, and finalisers have side effects
     try:
-        with guarded(), charged(loop.spend):
+        with guarded(loop), charged(loop.spend):
             try:
                 result = loop.run_until_complete(main())
             finally:
@@ -157,6 +159,8 @@ class Simulation:
         if not isinstance(loop, SimLoop):
             raise ConfigError("a Simulation needs simulated time: run it with simulate(main)")
         self.loop = loop
+        self.program = running_program()
+        self.program.seed(self.seed)
         if self._order == "seeded":
             loop.shuffler = self.tape.stream("scheduling")
         self.clock: Clock = WorldClock(loop)
@@ -347,6 +351,8 @@ class Simulation:
             clock=clock,
             entropy=self.tape.stream(f"node/{name}/{machine.boots}"),
             disk=machine.disk if name in self._with_disk else None,
+            has_children=True,
+            start_child=partial(SimChild, self.program, self.program.add(group, clock)),
         )
         node = group.context.run(self._make_node, group, name, runtime)
         boot = machine.boot = Boot(machine.boots, group, clock, node)

@@ -2,6 +2,7 @@
 
 import functools
 import sys
+from dataclasses import replace
 from datetime import datetime
 from types import ModuleType
 from typing import Any
@@ -89,15 +90,11 @@ def test_a_class_with_jobs_that_nothing_starts_is_reported(
     assert caplog.text.count("Reports (send) do not run, because nothing has started") == (not started)
 
 
-def test_a_simulation_refuses_a_blocking_function() -> None:
-    async def main() -> None:
-        async with Simulation(seed=1, nodes=1, exports=[blocks]):
-            pass
-
+def test_a_runtime_without_children_refuses_a_blocking_function() -> None:
     with pytest.raises(
-        quorate.ConfigError, match=r"blocks is a plain `def` function.*not possible in a simulation"
+        quorate.ConfigError, match=r"blocks is a plain `def` function.*not possible on Windows"
     ):
-        simulate(main)
+        require_runnable(blocks, replace(quorate.core.real_runtime(), has_children=False))
     assert blocks() == "called"
 
 

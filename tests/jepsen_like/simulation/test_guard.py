@@ -2,10 +2,11 @@
 
 import asyncio
 import concurrent.futures
+import http.client
 import logging
 import os
 import random
-import secrets
+import signal
 import socket
 import subprocess
 import sys
@@ -14,11 +15,13 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
 
 import pytest
 
+from quorate.core import RealClock, real_runtime
 from quorate.jepsen_like.simulation import NotSimulated, simulate
-from quorate.jepsen_like.simulation.guard import guarded
 
 
 def closed(*sockets: socket.socket) -> None:
@@ -27,27 +30,12 @@ def closed(*sockets: socket.socket) -> None:
 
 
 FORBIDDEN: dict[str, Callable[[], object]] = {
-    "time.time": lambda: time.time(),
-    "time.time_ns": lambda: time.time_ns(),
-    "time.monotonic": lambda: time.monotonic(),
-    "time.monotonic_ns": lambda: time.monotonic_ns(),
-    "time.perf_counter": lambda: time.perf_counter(),
-    "time.perf_counter_ns": lambda: time.perf_counter_ns(),
     "time.process_time": lambda: time.process_time(),
-    "time.sleep": lambda: time.sleep(0),
-    "time.clock_gettime": lambda: time.clock_gettime(time.CLOCK_MONOTONIC),
-    "random.random": lambda: random.random(),
-    "random.randint": lambda: random.randint(1, 6),
-    "random.choice": lambda: random.choice([1, 2]),
-    "random.shuffle": lambda: random.shuffle([1, 2]),
-    "random.sample": lambda: random.sample([1, 2], 1),
-    "random.Random": lambda: random.Random(),
-    "the system's randomness": lambda: random.SystemRandom().random(),
-    "os.urandom": lambda: os.urandom(4),
+    "time.sleep": lambda: time.sleep(0.001),
     "uuid.uuid1": lambda: uuid.uuid1(),
-    "uuid.uuid4": lambda: uuid.uuid4(),
-    "randomness": lambda: secrets.token_hex(4),
-    "system's randomness": lambda: secrets.randbelow(6),
+    "a wait": lambda: threading.Event().wait(0.001),
+    "a signal": lambda: signal.signal(signal.SIGUSR1, signal.getsignal(signal.SIGUSR1)),
+    "a subprocess ": lambda: os.system("true"),
     "a thread": lambda: threading.Thread(target=print).start(),
     "a thread ": lambda: concurrent.futures.ThreadPoolExecutor(1).submit(int),
     "a socket": lambda: closed(socket.socket()),
@@ -72,12 +60,8 @@ def test_it_is_an_error_that_names_it_and_the_line_and_free_again_afterwards(wha
     act()
 
 
-async def to_thread() -> None:
-    await asyncio.to_thread(int)
-
-
 async def executor() -> None:
-    await asyncio.get_running_loop().run_in_executor(None, int)
+    await asyncio.get_running_loop().run_in_executor(concurrent.futures.ThreadPoolExecutor(), int)
 
 
 async def subprocess_exec() -> None:
@@ -106,7 +90,7 @@ async def connection() -> None:
 
 @pytest.mark.parametrize(
     "act",
-    [to_thread, executor, subprocess_exec, subprocess_shell, datagrams, unix_socket, signals, connection],
+    [executor, subprocess_exec, subprocess_shell, datagrams, unix_socket, signals, connection],
 )
 def test_what_is_asked_of_the_loop_is_an_error_that_names_the_line(act: Callable[[], object]) -> None:
     with pytest.raises(
@@ -126,30 +110,72 @@ def test_generators_with_a_seed_and_logging_and_temporary_names_of_tools_are_all
     assert "a record" in caplog.text
 
 
+def test_the_error_names_the_users_line_above_a_package_and_ends_the_run_although_it_is_caught() -> None:
+    def fetch() -> None:
+        with suppress(Exception):
+            http.client.HTTPConnection("127.0.0.1", 1).connect()
+
+    async def main() -> None:
+        await asyncio.to_thread(fetch)
+        await asyncio.sleep(1)
+
+    line = fetch.__code__.co_firstlineno + 2
+    with pytest.raises(
+        NotSimulated, match=rf"test_guard\.py:{line} in fetch\)\. In the test, replace the client"
+    ):
+        simulate(main)
+
+
+@pytest.mark.parametrize(
+    "act",
+    [lambda: RealClock.monotonic(RealClock()), RealClock().wall, lambda: real_runtime().entropy.token(1)],
+)
+def test_the_library_itself_gets_no_clock_and_no_randomness(act: Callable[[], object]) -> None:
+    async def main() -> None:
+        act()
+
+    with pytest.raises(NotSimulated, match=r"in the library .*runtime/real\.py.*Use the ports"):
+        simulate(main)
+
+
 def test_other_threads_go_by_the_real_world_meanwhile() -> None:
     results: list[float] = []
-    entered, read = threading.Event(), threading.Event()
+    entered, read = threading.Lock(), threading.Lock()
 
     def other() -> None:
-        entered.wait()
-        results.append(time.time())
-        read.set()
+        with entered:
+            results.extend([time.time(), datetime.now().timestamp(), random.random()])
+        read.release()
 
-    thread = threading.Thread(target=other)
+    async def main() -> float:
+        entered.release()
+        with read:
+            return random.random()
+
+    async def alone() -> float:
+        return random.random()
+
+    entered.acquire()
+    read.acquire()
+    thread, before = threading.Thread(target=other), time.time()
     thread.start()
-    with guarded():
-        entered.set()
-        read.wait()
+    assert simulate(main) == simulate(alone)
     thread.join()
-    assert results and results[0] > 1_700_000_000
+    assert all(before - 0.001 <= one <= time.time() for one in results[:2])
 
 
 def test_everything_is_free_again_after_a_run_that_failed() -> None:
     async def main() -> None:
+        random.seed(random.random())
         raise LookupError
 
-    before = (time.time, random.random, os.urandom, random.Random.seed, socket.socket.__init__)
+    def state() -> object:
+        functions = time.time.__self__, os.urandom.__self__, datetime.now, socket.socket.__init__  # type: ignore[attr-defined]  # of a C function
+        return functions, random.getstate(), dict(vars(random.random.__self__))  # type: ignore[attr-defined]  # likewise
+
+    before, now, began = state(), datetime.now, time.time()
     with pytest.raises(LookupError):
         simulate(main)
-    assert before == (time.time, random.random, os.urandom, random.Random.seed, socket.socket.__init__)
+    assert before == state()
+    assert began - 0.001 <= now().timestamp() <= time.time()
     assert tempfile.gettempprefix() and random.Random().random() < 1

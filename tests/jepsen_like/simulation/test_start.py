@@ -7,12 +7,11 @@ from quorate.core import ConfigError
 from quorate.jepsen_like.simulation import Simulation, simulate
 
 
-@only_one("poll")
-def poll(own):
-    """Needs a child process, which a simulation does not have."""
-
-
 def test_a_node_that_refuses_its_settings_ends_the_start_with_its_error() -> None:
+    @only_one("poll")
+    def poll(own):
+        """A child process cannot import it."""
+
     async def main() -> None:
         async with Simulation(exports=[poll]):
             pass
