@@ -15,13 +15,13 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, Protocol
 
 import msgpack
 
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, GuardedChild, python
-from .program import IN_CHILD, SCRIPT
+from .program import IN_CHILD, SCRIPT, Location
 
 LOG_S = 1.0  # for the handlers to write the last records of a child that has ended
 _PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from {module} import {function}; {function}()"
@@ -35,6 +35,29 @@ def _frame(message: object) -> bytes:
 
 def _message(data: bytes) -> Any:
     return msgpack.unpackb(data, unicode_errors="surrogatepass")
+
+
+def as_received(message: object) -> Any:
+    """Return a message as the other side gets it."""
+    return _message(_frame(message)[_HEADER_BYTES:])
+
+
+class ToParent(Protocol):
+    """What the `main` of a child needs: a `Parent`, or a simulated one."""
+
+    terminated: bool
+
+    def load(self, location: Location) -> object: ...
+
+    def take_charge(self) -> None: ...
+
+    def ignore_sigterm(self) -> bool: ...
+
+    def receive(self) -> Any: ...
+
+    def send(self, message: object) -> None: ...
+
+    def ask(self, message: object) -> Any: ...
 
 
 class Interpreter(GuardedChild):
@@ -154,6 +177,10 @@ class Parent:
         self._owes_exit = self.terminated = False
         FORK_GUARD.add(channel)  # which also gives a fork the default for SIGTERM
         sys.argv[:], self._levels, self._disabled = self.receive()
+
+    def load(self, location: Location) -> object:
+        """Import what is at a location of the parent's program."""
+        return location.load()
 
     def take_charge(self) -> None:
         """Replace the log handlers and the handler for SIGTERM, which the program's imports may have set."""

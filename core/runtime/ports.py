@@ -11,6 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from .guarded_child import Ending
+
 SYNC_LIMIT_S = 30.0
 """A disk that has not completed any sync for this long has failed."""
 
@@ -230,6 +232,23 @@ class LoopMonitor(Protocol):
         ...
 
 
+class Child(Protocol):
+    """The process of a blocking function. `Interpreter` is the real one, and describes the methods."""
+
+    ending: Ending | None
+
+    @property
+    def running(self) -> bool: ...
+
+    def stop(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+    async def ended(self) -> Ending: ...
+
+    async def exchange(self, message: object) -> Any: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Runtime:
     """The ports of one node. `disk` is None for a node that stores nothing.
@@ -237,6 +256,7 @@ class Runtime:
     `monitor_loop(slow_s)` starts to monitor the running loop for code that blocks it for `slow_s` seconds or more. It is
     None where there are no threads, as in a simulation. `resident_bytes()` returns the memory that the operating system
     process uses, or None if that is not known. `has_children` says whether the node can start such processes.
+    `start_child` takes the arguments of `Interpreter`, and replaces it, as in a simulation.
     """
 
     network: Network
@@ -246,3 +266,4 @@ class Runtime:
     monitor_loop: Callable[[float], LoopMonitor] | None = None
     resident_bytes: Callable[[], int | None] | None = None
     has_children: bool = False
+    start_child: Callable[..., Child] | None = None

@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
-from quorate.core.runtime.interpreter import Interpreter, Parent
+from quorate.core.runtime.interpreter import Interpreter, Parent, ToParent
+from quorate.core.runtime.ports import Child
 from quorate.core.runtime.program import Location, Origin, attribute, in_child
 from quorate.core.runtime.read_globals import ReadGlobals
 from quorate.core.values.exports import name_of_module
@@ -55,7 +56,7 @@ def require_runnable(function: Any, runtime: Runtime) -> None:
     module = sys.modules.get(function.__module__)
     if not runtime.has_children:
         raise ConfigError(
-            f"{blocks}. That is not possible in a simulation, on Windows, or in a frozen program. Make it `async def`, or do "
+            f"{blocks}. That is not possible on Windows, or in a frozen program. Make it `async def`, or do "
             "not export it here"
         )
     if in_child():
@@ -83,7 +84,7 @@ class Worker:
         self._node = server.node
         self._function = function
         self._origin = origin
-        self._child: Interpreter | None = None
+        self._child: Child | None = None
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
@@ -111,12 +112,13 @@ class Worker:
         if error is not None:
             raise error
 
-    async def _start(self) -> Interpreter:
+    async def _start(self) -> Child:
         server, node, children = self._server, self._node, self._server._quorate_host().children()
         require_runnable(self._function, node.runtime)
         await children.ended()
+        start: Callable[..., Child] = node.runtime.start_child or Interpreter
         return children.add(
-            Interpreter(
+            start(
                 main,
                 f"{server.name!r} of {node.name}",
                 Subject(node.name, server.name, server.fence).fields(),
@@ -126,7 +128,7 @@ class Worker:
             )
         )
 
-    async def _serve(self, child: Interpreter, run: Run) -> Exception | None:
+    async def _serve(self, child: Child, run: Run) -> Exception | None:
         """Returns why the run has failed. It goes on during a stop, so that `finally` can make a checkpoint."""
         who = f"the process of {self._function.__qualname__}"
         message = await child.exchange(run)
@@ -197,12 +199,12 @@ class Own:
         self.state = state
 
 
-def main() -> None:
-    """The child's side."""
-    parent = Parent()
+def main(parent: ToParent | None = None) -> None:
+    """The child's side. A simulation passes its own `parent`."""
+    parent = parent or Parent()
     run = Run(*parent.receive())
     try:
-        function = _function_of(Location(*run.location).load())
+        function = _function_of(parent.load(Location(*run.location)))
         parent.take_charge()
         parent.ask([LOADED, ReadGlobals(function).digests()])
         while True:
@@ -221,7 +223,7 @@ def main() -> None:
             parent.send([RAISED, summary[:1000], traceback.format_exc().rstrip()[-100_000:]])
 
 
-def _call(function: Callable[..., object], run: Run, parent: Parent) -> None:
+def _call(function: Callable[..., object], run: Run, parent: ToParent) -> None:
     codec, name, process = Codec(), decode_name(run.name), os.getpid()
 
     def save(state: object) -> None:

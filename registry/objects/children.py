@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from quorate.core.runtime.guarded_child import GuardedChild
+from quorate.core.runtime.guarded_child import Leased
+from quorate.core.runtime.ports import Child
 
-C = TypeVar("C", bound=GuardedChild)
+C = TypeVar("C", bound=Leased | Child)
 
 
 class ChildFailed(RuntimeError):
@@ -26,7 +27,7 @@ class Children:
     ) -> None:
         self.lasts_s = lasts_s
         self.task = task
-        self._all: list[GuardedChild] = []
+        self._all: list[Leased | Child] = []
 
     def __bool__(self) -> bool:
         return any(child.ending is None for child in self._all)
