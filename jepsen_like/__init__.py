@@ -8,6 +8,7 @@
     check_linearizable(history, "kv")       whether a history is linearizable (`linear`, `checkers`)
     render(record)                          a report, as one HTML page that works offline (`report`)
 
+A `FencedTable` stands in for the application's database.
 `SimDisk` and `FaultyNetwork` implement the `Disk` and `Network` ports and fail on demand. A `History` records the
 operations of clients and their results, in Jepsen's format.
 """
@@ -51,6 +52,7 @@ from .runs.shrink import Shrunk, shrink_run
 from .simulation import Hang, NodeDied, NodeIsDown, NotSimulated, Simulation, SimulationError, simulate
 from .simulation.disk import DiskFault, SimDisk
 from .testing.clients import Clients
+from .testing.table import FencedTable
 from .testing.workload import SimpleWorkload
 from .verdict import judge
 from .watchdogs import Watchdogs
@@ -66,6 +68,7 @@ __all__ = [
     "Fault",
     "FaultRecord",
     "FaultyNetwork",
+    "FencedTable",
     "Hang",
     "HarnessError",
     "History",

@@ -20,6 +20,7 @@ from quorate.jepsen_like.report.text import count
 from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
 from quorate.jepsen_like.runs.driver import WARM_UP_S
 from quorate.jepsen_like.runs.spec import TIME_S, RunSpec
+from quorate.jepsen_like.simulation import NotSimulated
 
 from .mistakes import kinds_text, require_list
 from .reports import Reports, fail, hints, reasons
@@ -151,7 +152,7 @@ class _Search:
                 goals.add(*trial.goals.events)
                 if trial.record.outcome == "invalid":
                     lines = self._describe(trial)
-                    mistake = trial.symptom == "await" or isinstance(trial.error, ConfigError)
+                    mistake = trial.symptom == "await" or isinstance(trial.error, ConfigError | NotSimulated)
                     if trial.plan and self._shrink_s > 0 and not (replay or mistake):
                         lines += self._shrink(trial)
                     fail(lines, trial.error)

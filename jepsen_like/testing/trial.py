@@ -25,6 +25,7 @@ from quorate.jepsen_like.verdict import Verdict, judge
 
 from .clients import Clients
 from .mistakes import Awaits, verdicts_in
+from .table import check_tables, goals_of_tables
 
 ARGUMENTS: tuple[str, ...] = ("sim", "nemesis", "history", "clients")
 """What a body may name, and gets anew for each seed."""
@@ -108,6 +109,7 @@ class _TestBody(Body):
         self._scenario = scenario
         self._awaits = Awaits()
         self._returned: Checked = [], []
+        self._tables: list[Verdict] = []
 
     async def play(self, run: Run[Body]) -> None:
         sim, nemesis = run.sim, run.nemesis
@@ -125,6 +127,8 @@ class _TestBody(Body):
                 await nemesis.heal_all()
             await faults
         finally:
+            self._tables = check_tables(sim.program)
+            run.goals.add(*goals_of_tables(sim.program))
             self.warnings = tuple(
                 f"the singleton {one.name!r}: {one.error}" for _, one in statuses(sim) if one.error
             )
@@ -137,7 +141,7 @@ class _TestBody(Body):
         verdicts = [judge_body(run.error)]
         if forgotten := self._awaits.forgotten():
             verdicts.append(judge("await", forgotten, 1, "the calls of the test"))
-        verdicts += returned
+        verdicts += [*returned, *(one for one in self._tables if one not in returned)]
         if run.error is None and (doubts := unserved(run.history)):
             verdicts.append(judge("evidence", [], 0, "nothing was tested", doubts=doubts))
         elif run.error is None and self.spec.plan:

@@ -16,6 +16,7 @@ from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_su
 
 from .mistakes import require_list, verdicts_in
 from .outcomes import outcome_of
+from .table import check_tables
 
 
 class SimpleWorkload(Workload):
@@ -81,6 +82,8 @@ class SimpleWorkload(Workload):
             found, shown = _checked(checker, history)
             verdicts += found
             windows += shown
+        if not context.real:
+            verdicts += check_tables(context.sim.program)
         return [*verdicts, no_surprises(context, len(history))], windows
 
 

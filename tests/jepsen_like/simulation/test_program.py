@@ -1,0 +1,286 @@
+"""Ordinary code gets the clock of its node, random numbers from the seed, and threads that run in lockstep."""
+
+import asyncio
+import os
+import queue
+import random
+import secrets
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from functools import partial
+from pathlib import Path
+from random import choice
+from time import monotonic, sleep
+from time import time as now
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+
+import quorate
+from quorate.core import Codec
+from quorate.jepsen_like import Hang, Simulation, simulate
+from quorate.jepsen_like.simulation import threads
+from quorate.jepsen_like.simulation.clock import EPOCH_S
+
+DAY_S = 86400.0
+UTC_NOW = partial(datetime.now, tz=UTC)
+
+
+@dataclass
+class Order:
+    id: UUID = field(default_factory=uuid4)
+    at: float = field(default_factory=time.time)
+    when: datetime = field(default_factory=datetime.now)
+    day: date = field(default_factory=date.today)
+    luck: float = field(default_factory=random.random)
+
+
+def on_a_node(work: Callable[[Simulation], Awaitable[Any]], seed: int = 1) -> Any:
+    async def main() -> Any:
+        async with Simulation(seed=seed, nodes=1) as sim:
+
+            async def run() -> Any:
+                return await work(sim)
+
+            return await sim.start("n1", run())
+
+    before = threading.enumerate()
+    try:
+        return simulate(main)
+    finally:
+        assert set(threading.enumerate()) <= set(before)
+
+
+def wall_clocks() -> list[float]:
+    return [
+        time.time(),
+        now(),
+        time.time_ns() / 1e9,
+        time.clock_gettime(time.CLOCK_REALTIME),
+        Order().at,
+        Order().when.timestamp(),
+        datetime.now().timestamp(),
+        datetime.now(UTC).timestamp(),
+        UTC_NOW().timestamp(),
+        datetime.today().timestamp(),  # noqa: DTZ002 -- users write it
+        datetime.utcnow().replace(tzinfo=UTC).timestamp(),  # noqa: DTZ003 -- users write it
+    ]
+
+
+@pytest.mark.filterwarnings("ignore:datetime.datetime.utcnow")
+def test_each_spelling_reads_the_wall_clock_of_its_own_node() -> None:
+    async def read(sim: Simulation, name: str) -> float:
+        wall = sim.clock_of(name).wall()
+        assert wall_clocks() == pytest.approx([wall] * 11, abs=1e-5)
+        assert (time.gmtime(), time.localtime(None)) == (time.gmtime(wall), time.localtime(wall))
+        assert time.strftime("%F %T") == time.strftime("%F %T", time.localtime(wall))
+        assert time.ctime() == time.asctime() == time.ctime(wall)
+        assert date.today() == Order().day == date.fromtimestamp(wall)
+        assert await asyncio.to_thread(wall_clocks) == pytest.approx([wall] * 11, abs=0.01)
+        return wall
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=2) as sim:
+            sim.jump("n2", 3 * DAY_S)
+            assert await sim.start("n1", read(sim, "n1")) == pytest.approx(EPOCH_S + sim.now, abs=0.1)
+            assert await sim.start("n2", read(sim, "n2")) == pytest.approx(
+                EPOCH_S + sim.now + 3 * DAY_S, abs=0.1
+            )
+            assert now() == EPOCH_S + sim.now
+
+    simulate(main)
+
+
+def test_a_datetime_is_still_a_datetime() -> None:
+    class Mine(datetime):
+        pass
+
+    async def work(sim: Simulation) -> None:
+        assert type(datetime.now()) is type(Order().when) is datetime and type(Mine.now()) is Mine
+        assert Codec().decode(Codec().encode(datetime.now(UTC))) == datetime.now(UTC)
+        with pytest.raises(TypeError, match="tzinfo"):
+            datetime.now("UTC")  # type: ignore[arg-type]  # the mistake
+
+    on_a_node(work)
+
+
+def test_a_sleep_in_a_thread_takes_time_of_the_nodes_clock_while_the_loop_goes_on() -> None:
+    async def work(sim: Simulation) -> None:
+        sim.skew("n1", 2.0)
+        began, began_s = (monotonic(), time.perf_counter(), time.monotonic_ns() / 1e9), sim.now
+        loop = asyncio.get_running_loop()
+        await asyncio.gather(asyncio.to_thread(sleep, 4), loop.run_in_executor(None, sleep, 4))
+        assert [monotonic() - one for one in began] == pytest.approx([4] * 3, abs=0.01)
+        assert sim.now - began_s == pytest.approx(2, abs=0.01) and sim.longest_turn_s("n1") < 0.1
+
+    on_a_node(work)
+
+
+def test_a_sleep_on_the_loop_blocks_the_node() -> None:
+    async def work(sim: Simulation) -> None:
+        began, timer = monotonic(), asyncio.create_task(asyncio.sleep(0.01))
+        await asyncio.sleep(0)
+        sleep(0.3)  # noqa: ASYNC251 -- the subject
+        assert monotonic() - began == pytest.approx(0.3, abs=0.01) and not timer.done()
+        await timer
+        assert sim.longest_turn_s("n1") == pytest.approx(0.3, abs=0.01)
+
+    on_a_node(work)
+
+
+def draws() -> list[object]:
+    numbers = [random.random(), choice(range(10**9)), random.gauss(), random.Random().random(), Order().luck]
+    return [*numbers, secrets.token_hex(), secrets.randbelow(10**9), os.urandom(8), uuid4(), Order().id]
+
+
+def test_the_seed_decides_each_kind_of_draw() -> None:
+    async def work(sim: Simulation) -> list[object]:
+        return draws() + await asyncio.to_thread(draws)
+
+    first, again, other = on_a_node(work), on_a_node(work), on_a_node(work, seed=2)
+    assert first == again and len({*first, *other}) == 2 * len(first)
+
+
+def test_a_users_own_seed_gives_the_usual_numbers_and_no_repeated_ids() -> None:
+    async def work(sim: Simulation) -> None:
+        ids = set()
+        for _ in range(2):
+            random.seed(7)
+            assert random.randrange(10**9) == random.Random(7).randrange(10**9)
+            ids.add(uuid4())
+        assert len(ids) == 2
+
+    on_a_node(work)
+
+
+class Shop(quorate.Singleton[None]):
+    async def order(self) -> str:
+        await asyncio.to_thread(sleep, random.random())
+        return f"{Order().id} {time.time()} {datetime.now(UTC)}"
+
+
+def trace(seed: int, *, shops: bool = True, extra_draws: bool = False) -> str:
+    async def main() -> str:
+        async with Simulation(seed=seed, nodes=2, exports=[Shop], order="seeded") as sim:
+            if extra_draws:
+                draws()
+            shop = await sim.node("n1").singleton(quorate.Name(Shop, "shop"))
+            for _ in range(3 * shops):
+                sim.trace.event(sim.now, await shop.call(Shop.order))
+            return sim.trace_hash()
+
+    return simulate(main)
+
+
+def test_users_draws_change_no_choice_of_the_simulation() -> None:
+    assert trace(1, shops=False) == trace(1, shops=False, extra_draws=True)
+
+
+def test_a_seed_gives_the_same_trace_in_another_process() -> None:
+    program = f"from {__name__} import trace; print(trace(1))"
+    environment = {**os.environ, "PYTHONHASHSEED": "4711"}
+    root = Path(__file__).parents[3]
+    other = subprocess.check_output([sys.executable, "-c", program], cwd=root, env=environment, text=True)
+    assert other.strip() == trace(1) != trace(2)
+
+
+def test_an_import_during_the_run_draws_nothing_from_the_seed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "drawn_at_import.py").write_text("import uuid\nID = uuid.uuid4()\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    async def main() -> UUID:
+        __import__("drawn_at_import")
+        return uuid4()
+
+    assert simulate(main) == simulate(main)
+    del sys.modules["drawn_at_import"]
+
+
+def test_a_thread_passes_on_its_error_and_outlives_a_cancellation() -> None:
+    done: list[int] = []
+
+    async def work(sim: Simulation) -> None:
+        with pytest.raises(ZeroDivisionError):
+            await asyncio.to_thread(divmod, 1, 0)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(asyncio.to_thread(lambda: (sleep(2), done.append(1))), 1)
+        assert not done
+        await asyncio.sleep(1.1)
+        assert done
+
+    on_a_node(work)
+
+
+def test_threads_wait_for_queues_events_and_the_loop_in_simulated_time() -> None:
+    async def work(sim: Simulation) -> None:
+        items: queue.Queue[int] = queue.Queue()
+        loop, began = asyncio.get_running_loop(), monotonic()
+
+        def consume() -> int:
+            assert not threading.Event().wait(1)
+            with pytest.raises(queue.Empty):
+                items.get(timeout=1)
+            return items.get() + asyncio.run_coroutine_threadsafe(asyncio.sleep(1, 2), loop).result()
+
+        loop.call_later(3, items.put, 1)
+        assert await asyncio.to_thread(consume) == 3
+        assert monotonic() - began == pytest.approx(4, abs=0.01)
+
+    on_a_node(work)
+
+
+def test_the_pool_has_a_limit() -> None:
+    async def work(sim: Simulation) -> None:
+        began = monotonic()
+        await asyncio.gather(*[asyncio.to_thread(sleep, 1) for _ in range(40)])
+        assert monotonic() - began == pytest.approx(2, abs=0.01)
+
+    on_a_node(work)
+
+
+def test_a_thread_is_paused_and_killed_with_its_node_and_ends_with_the_run() -> None:
+    ticks: list[object] = []
+
+    def tick() -> None:
+        while True:
+            with suppress(BaseException):
+                sleep(0.1)
+                ticks.append(threading.current_thread())
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1) as sim:
+            sim.start("n1", asyncio.to_thread(tick))
+            for act, goes_on in (
+                (sim.resume, True),
+                (sim.pause, False),
+                (sim.resume, True),
+                (sim.kill, False),
+            ):
+                act("n1")
+                before = len(ticks)
+                await sim.run_for(1)
+                assert (len(ticks) > before) == goes_on
+
+    simulate(main)
+    assert ticks[0] not in threading.enumerate()
+
+
+def test_a_loop_that_never_sleeps_is_an_error_with_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(threads, "STUCK_S", 0.3)
+
+    def spin() -> None:
+        until = time.time() + 1
+        while time.time() < until:
+            pass
+
+    with pytest.raises(Hang, match=r"without sleeping \(.*test_program\.py:\d+ in spin\).*call time\.sleep"):
+        on_a_node(lambda sim: asyncio.to_thread(spin))
