@@ -178,11 +178,19 @@ class Tenure:
                 async with self.record.lock():
                     await self.record.settle(lease)
                     holds = self.custody.holds
-                    await lease.txn([], [self._put_history(self.still_missing())])
+                    await self._write_still_missing()
             self.custody.recorded(holds)
 
         if await lease.persist(record):
             self.shard.states.tidy()
+
+    async def _write_still_missing(self) -> None:
+        """Hold the lock. The write is guarded by the one before, or a late one could list a state again that was merged since."""
+        lease, as_known = self.lease, self._keeper.histories.as_known
+        while not (
+            await lease.txn(as_known(lease.name), [self._put_history(self.still_missing())])
+        ).succeeded:
+            await sleep(lease.site.clock, RETRY_S)
 
     # The states of earlier owners, while it runs
 

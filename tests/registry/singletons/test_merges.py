@@ -6,7 +6,7 @@ import pytest
 
 from quorate.core import reentrant
 from quorate.registry import Name, every
-from quorate.registry.records.keys import CHECKPOINTS, JOBS
+from quorate.registry.records.keys import CHECKPOINTS, HISTORIES, JOBS
 from quorate.registry.routing.messages import ParkedStateOffer
 from tests.registry.singletons.test_outages import Cautious, Plain, add, singles
 from tests.registry.support import Ledger, Messages, Singles, Write, next_write, of_state
@@ -174,5 +174,37 @@ def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_un
             cluster.heal("c")
             await cluster.until(lambda: cluster["c"].parked() == 0, 100.0)
             assert await add(cluster, kind, 0) == total
+
+    run(main())
+
+
+def test_a_late_write_of_the_history_does_not_list_a_merged_state_again() -> None:
+    async def main() -> None:
+        async with singles() as cluster:
+            await cluster["a"].get(Name(Ledger, "x"), pin=cluster.full("a"))
+            for here, there, by in (("a", "b", 1), ("b", "c", 10)):
+                await cluster.runs_on("x", here)
+                await add(cluster, Ledger, by)
+                cluster.cut_off(here)
+                await cluster["c"].move("x", cluster.full(there))
+            await cluster.runs_on("x", "c")
+            await add(cluster, Ledger, 100)
+            late = next_write(cluster.stores["c"], HISTORIES, "is lost")
+            cluster.heal("b")
+            await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
+            last = next_write(cluster.stores["c"], HISTORIES, "hangs", before=lambda: cluster.cut_off("a"))
+            cluster.heal("a")
+            await cluster.until(lambda: last.count == 1, 100.0)
+            last.end()
+            ref = await cluster["c"].get(Name(Ledger, "x"))
+            assert await cluster.soon(ref.call(Ledger.save)) == 111
+            await late.arrive()
+            cluster.kill("c")
+            await cluster["b"].move("x", cluster.full("b"))
+            await cluster.runs_on("x", "b")
+            await add(cluster, Ledger, 1000)
+            cluster.heal("a")
+            await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
+            assert await add(cluster, Ledger, 0) == 1111
 
     run(main())
