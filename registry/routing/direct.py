@@ -3,8 +3,9 @@
 It overtakes nothing. Each earlier message of its route has reached the host, `FindLocal` finds no object for which one of them waits, and
 a process with a waiting message takes no inline call. A move that begins meanwhile waits for it, as for any message in progress.
 
-On the caller's own node, the call needs no sequence number, because it begins immediately or takes the usual way. Results and errors
-pass through the codec at the moment of the reply, as for a call from another node. Arguments are passed as they are.
+On the caller's own node, the call needs no sequence number, because it begins immediately or takes the usual way. It takes the usual way
+if a message that was given up could still follow it (`Route.strays`). Results and errors pass through the codec at the moment of the
+reply, as for a call from another node. Arguments are passed as they are.
 
 To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
 in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them, and so does a node of an earlier

@@ -120,6 +120,11 @@ class Route:
         So the owner's host knows this router, waits for its flush after a move, and refuses all that it has given up. Further calls
         need not pass the host's `Delivery`.
         """
+        self.strays = False
+        """Messages were given up since the route was last steady, and may still arrive.
+
+        Then even a call to an owner on this node has to pass its `Delivery`, which refuses them from then on.
+        """
         self._held: list[RoutedMessage] = []  # they get their sequences when they are sent
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
@@ -181,7 +186,7 @@ class Route:
     def answered(self, sequence: int) -> Any:
         """The reply to a call arrived. Returns the body of the call, or None if it was given up before."""
         if sequence > self._settled_at and self.phase is Phase.DIRECT:
-            self.steady = True
+            self.steady, self.strays = True, False
         return self._in_flight.pop(sequence, None)
 
     def withdraw(self, sequence: int) -> None:
@@ -347,6 +352,7 @@ class Route:
 
     def _give_up(self) -> list[Fail]:
         self._lost_up_to = self._sequence
+        self.strays = True
         return self._fail_calls(self._sequence)
 
     def _fail_calls(self, up_to: int) -> list[Fail]:

@@ -296,6 +296,8 @@ class SingletonProxy:
         self, owner: Owner, key: bytes, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         """Take the direct way to an owner on this node, if it is open (see `direct.py`). Returns what `Cell.call_inline` does."""
+        if self.route.strays:
+            return NOT_INLINE
         router = self.router
         scheduler, codec = router.kernel.scheduler, router.codec
         control = router.find_local(self.name, owner.fence, key) if scheduler.inline_budget > 0 else None

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, ClassVar
 
 import pytest
@@ -10,7 +11,7 @@ from quorate.core import CallTimeout, NodeDown, Pid, QuorateError, Ref, sleep
 from quorate.registry import Name
 from quorate.registry.records.keys import encode_name
 from quorate.registry.routing import router
-from quorate.registry.routing.delivery_machine import Flush
+from quorate.registry.routing.delivery_machine import Envelope, Flush
 from quorate.registry.routing.route_machine import Phase
 from quorate.registry.routing.transport import SingletonTransport
 from tests.registry.support import Ledger, Singles
@@ -341,5 +342,28 @@ def test_an_invalid_direct_answer_is_dropped_and_the_route_goes_on(caplog: pytes
                 singles["a"]._router.transport.post(routes.transport.pid, answer)
             assert await answered(singles, ref) == 2
             assert caplog.text.count("dropped an invalid answer") == 2
+
+    run(main())
+
+
+def test_a_message_that_was_given_up_never_follows_a_later_call_to_an_owner_on_this_node(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    slow: list[Envelope] = []
+
+    async def main() -> None:
+        async with Singles() as singles:
+            ref = await called(singles, "b")
+            with monkeypatch.context() as patch:
+                patch.setattr(SingletonTransport, "send", lambda _, to, name, item: slow.append(item))
+                ref.send("first")
+            singles.cut_off("a")
+            await singles["b"].move("x", singles.full("b"))
+            await singles.runs_on("x", "b")
+            Ledger.log.clear()
+            await ref.call(Ledger.add, 1, "second")
+            singles.receive("b", "x", replace(slow[0], fence=singles.fence("x")))  # as if it was forwarded
+            await ref.call(Ledger.add, 1, "third")
+            assert [what for _, _, what in Ledger.log] == [("add", 1, "second"), ("add", 1, "third")]
 
     run(main())
