@@ -56,7 +56,9 @@ class Fences:
 
         async def write() -> None:
             result = await lease.txn([], [Put(NEW_FENCES + lease.name, b"", lease.session)])
-            self._written, self._spent = max(self._written, result.revision), {}
+            self._written = max(self._written, result.revision)
+            # If the ownership was renewed before this reply, keys may have run under that later fence.
+            self._spent = {key: fence for key, fence in self._spent.items() if fence > result.revision}
 
         written = await lease.persist(write)
         self._writing = False
