@@ -30,7 +30,7 @@ from quorate.registry.records.job_records import (
 from .children import ChildFailed
 from .crontab import zone_of
 from .job_machine import ATTEMPTS, JobMachine
-from .schedule import Interrupted, Schedule, Work
+from .schedule import Interrupted, Schedule, Work, awaited_task
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 PUT_BACK_S = 1.0  # by which a stop is delayed at most, to record that it has cancelled a run
@@ -170,16 +170,16 @@ class JobRunner:
     async def _call(self, run: Run) -> tuple[str, BaseException | None]:
         """Call the job, and return its result. Raises `Interrupted`."""
         at = datetime.fromtimestamp(run.at, zone_of(self._schedule.zone))
-        task = asyncio.ensure_future(self._invoked(at))
         limit_s = self._schedule.timeout_s
         patience_s = limit_s or self._schedule.period_at(run.at)
-        if not await self._ends(task, patience_s):
-            if limit_s is not None:
-                reachable("jobs: a run has timed out")
-                await self._cancel(task)
-                return self._failed(TIMED_OUT, TimeoutError(f"it has not ended within {limit_s:g} s"))
-            self._tell_if_slow(at, patience_s)
-            await asyncio.wait([task])
+        with awaited_task(self._invoked(at)) as task:
+            if not await self._ends(task, patience_s):
+                if limit_s is not None:
+                    reachable("jobs: a run has timed out")
+                    await self._cancel(task)
+                    return self._failed(TIMED_OUT, TimeoutError(f"it has not ended within {limit_s:g} s"))
+                self._tell_if_slow(at, patience_s)
+                await asyncio.wait([task])
         cancelled = RuntimeError("it was cancelled, or something that it has awaited")
         error = cancelled if task.cancelled() else task.exception()
         if isinstance(error, Interrupted):

@@ -1,7 +1,8 @@
 """The times of jobs, and how their functions are called. `jobs.py` declares them, and `job_runner.py` runs them."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import lru_cache
@@ -14,7 +15,9 @@ from itertools import pairwise
 from math import floor, inf
 from typing import Any, Literal
 
-from quorate.core import Pid
+from quorate.core import Exit, Pid, current_log
+from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import LOGGER
 
 from .crontab import doubt_about, time_after
 
@@ -212,17 +215,36 @@ class Work:
 
     async def do(self, job: Coroutine[Any, Any, None]) -> None:
         """Run a job, which must not be held. Raises what that raises."""
-        task = asyncio.ensure_future(job)
-        self.running.add(task)
-        task.add_done_callback(self.running.discard)
-        await asyncio.wait([task])
+        with awaited_task(job) as task:
+            self.running.add(task)
+            task.add_done_callback(self.running.discard)
+            await asyncio.wait([task])
         task.result()
+
+
+@contextmanager
+def awaited_task(work: Awaitable[Any]) -> Iterator["asyncio.Task[Any]"]:
+    """Start a task, for which the block waits. If the block is cancelled because the object stops, an error of the task is logged."""
+    task = asyncio.ensure_future(work)
+    try:
+        yield task
+    except asyncio.CancelledError:
+        task.add_done_callback(_tell_of_late_error)
+        raise
+
+
+def _tell_of_late_error(task: "asyncio.Task[Any]") -> None:
+    error = None if task.cancelled() else task.exception()
+    if error is not None and not isinstance(
+        error, ClaimLost | Interrupted | Exit
+    ):  # these only say that it stops
+        current_log(LOGGER).warning("run() or a job has failed while its object was stopping", exc_info=error)
 
 
 async def apart(begin: Callable[[], Awaitable[object]]) -> None:
     """Await `begin()` in a task of its own. If it is cancelled from inside, that is an error like any other."""
-    task = asyncio.ensure_future(begin())
-    await asyncio.wait([task])
+    with awaited_task(begin()) as task:
+        await asyncio.wait([task])
     if task.cancelled():
         raise RuntimeError("it was cancelled, or something that it has awaited")
     task.result()

@@ -5,10 +5,12 @@ from contextlib import suppress
 
 import pytest
 
+from quorate import every
+from quorate.jepsen_like import simulate
 from tests.core.servers.library import Pool
 
 from .probes import Probe
-from .stage import FIRST, SECOND, on_stage
+from .stage import FIRST, SECOND, on_stage, staged, subject_of
 
 
 class Polls(Probe):
@@ -119,3 +121,30 @@ async def test_the_transaction_of_a_lost_owner_is_rolled_back(stage, fault):
     assert stage.seen(lambda key: (pools[key].sent, pools[key].taken)) == stage.all_are(
         (["rollback", "reset"], 0)
     )
+
+
+class SavesWhenRunEnds(Probe):
+    async def run(self):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.world.rings[self.name].append("ends")
+            await self._commit()
+
+
+class SavesWhenAJobEnds(Probe):
+    @every(1)
+    async def job(self):
+        await SavesWhenRunEnds.run(self)
+
+
+@pytest.mark.parametrize("style", [SavesWhenRunEnds, SavesWhenAJobEnds])
+def test_work_that_cannot_save_after_retire_leaves_no_error_to_the_event_loop(style):
+    async def main():
+        async with staged([subject_of(kind, style) for kind in ("singleton", "partitioned")]) as stage:
+            await stage.sim.run_for(2)
+            await stage.tell("close")
+            await stage.until(lambda: all(stage.seen(stage.world.rings.get).values()))
+            await stage.sim.run_for(1)
+
+    simulate(main)  # raises for an exception that was never retrieved
