@@ -26,7 +26,7 @@ def check_states(history: History) -> Verdict:
     """Check each state that an object had against the changes, saves and deletions before it. The module lists the entries.
 
     A change also counts as saved if an instance starts with it, and no `hand_over` has returned it: only the store can have had it.
-    The verdict is `unknown` if an object was not looked at after its last save.
+    The verdict is `unknown` if an object has saved changes, and no state follows any of them.
     """
     objects: dict[str, _Object] = {}
     for op in history:
@@ -36,8 +36,12 @@ def check_states(history: History) -> Verdict:
         if pair.outcome != "fail":
             objects.setdefault(key_of(pair.invoked), _Object()).deletions.append(pair)
     problems = [f"{key}: {text}" for key, one in objects.items() for text in one.problems()]
-    doubts = [f"{key} was not read after its last save" for key, one in objects.items() if one.unread]
-    saves, states = sum(one.saves for one in objects.values()), len(history.notes("state"))
+    doubts = [
+        f"{key} has saved changes, but was not read afterwards"
+        for key, one in objects.items()
+        if one.saved and not one.read
+    ]
+    saves, states = sum(len(one.saved) for one in objects.values()), len(history.notes("state"))
     summary = (
         f"{saves:,} saved changes are kept, whole and once, in {states:,} states of {len(objects):,} objects"
     )
@@ -50,11 +54,10 @@ class _Object:
 
     notes: list[Op] = field(default_factory=list)
     deletions: list[Pair] = field(default_factory=list)
-    saves: int = 0
-    unread: bool = False
+    saved: dict[int, Op] = field(default_factory=dict)  # by change: the first entry that says so
+    read: bool = False  # after a save
     _starts: dict[str, int] = field(default_factory=dict)  # by instance: its first entry
     _changes: dict[int, Op] = field(default_factory=dict)
-    _saved: dict[int, Op] = field(default_factory=dict)  # by change: the entry that says so
     _handed: set[int] = field(default_factory=set)
     _reported: set[int] = field(default_factory=set)
 
@@ -67,7 +70,7 @@ class _Object:
                 case "effect", {"change": int(change)}:
                     self._changes[change] = op
                 case "saved", [*changes]:
-                    self.unread |= self._save(changes, op)
+                    self._save(changes, op)
                 case "handed", [*changes]:
                     self._handed.update(changes)
                 case "state", {"debits": [*debits], "credits": [*credits], "start": bool(start)}:
@@ -77,18 +80,15 @@ class _Object:
                             yield f"the change {change} {text}"
                     if start:
                         self._save([one for one in debits if one not in self._handed], op)
-                    self.unread = False
+                    self.read = bool(self.saved)
                 case "effect", _:
                     pass
                 case _:
                     raise HistoryError(f"entry {op.index}: {op.f!r} cannot have the value {op.value!r}")
 
-    def _save(self, changes: list[int], note: Op) -> bool:
-        """Returns whether any of them is new."""
-        new = {change: note for change in changes if change not in self._saved}
-        self._saved |= new
-        self.saves += len(new)
-        return bool(new)
+    def _save(self, changes: list[int], note: Op) -> None:
+        for change in changes:
+            self.saved.setdefault(change, note)
 
     def _wrong(self, state: Op, debits: Counter[int], credits: Counter[int]) -> Iterator[tuple[int, str]]:
         where, present = f"the state of entry {state.index}", debits | credits
@@ -101,7 +101,7 @@ class _Object:
                 yield change, f"(entry {begun.index}) is only half in {where}"
             elif (deleted := self._deleted(begun, state)) is not None:
                 yield change, f"(entry {begun.index}) was deleted (entry {deleted.index}), but is in {where}"
-        for change, saved in self._saved.items():
+        for change, saved in self.saved.items():
             if change not in present and not self._may_be_deleted(self._changes.get(change), state):
                 yield change, f"was saved (entry {saved.index}), but is not in {where}"
 

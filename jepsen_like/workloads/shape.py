@@ -1,6 +1,6 @@
 """The shape of a user's class, as data: its kind, its hooks, and a small program for each of its methods. Pure.
 
-`draw_shape` draws each dimension by itself, and keeps to the rules of the manual:
+Given a kind and a way to keep the state, `draw_shape` draws each other dimension by itself. It keeps to the rules of the manual:
 
 * Only a message that is not `@reentrant` may await, or raise, between the two halves of its change.
 * An object that saves before it assigns, assigns immediately afterwards.
@@ -15,9 +15,11 @@ from typing import Literal, NamedTuple
 from quorate.jepsen_like.simulation import Stream
 
 Kind = Literal["singleton", "partitioned singleton", "entity"]
-KINDS: tuple[Kind, ...] = ("singleton", "partitioned singleton", "entity")
+Keeping = Literal["Durable", "checkpoints", "hand_over"]
+METHODS, RARE_METHODS = 3, 3
 MOMENTS_S = (0.0, 0.002, 0.02, 0.3)
 """How long programs and their callers wait. They share these, so that their steps often coincide."""
+WRITES_S = 0.003  # about the time of a few writes to the store
 LARGE_BYTES, HUGE_BYTES = (
     300_000,
     1_100_000,
@@ -32,7 +34,7 @@ class Verb(StrEnum):
     SAVE_FIRST = "checkpoint the change, then assign it"
     RAISE = "raise"
     RETIRE = "retire"
-    RETIRE_WITHIN = "retire with a timeout of {:g} s"
+    RETIRE_WITHIN = "retire with a timeout of up to {:g} s"
     EXPIRE = "start a task that retires after {:g} s, unless a call cancels it"
     REMIND = "set the reminder for {:g} s"
     SPAWN = "start the task"
@@ -84,7 +86,7 @@ class Hook:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What is None, the class does not have. Callers rarely use the last of its `methods`, which may raise or retire."""
+    """What is None, the class does not have. The last `RARE_METHODS` of its `methods` raise or retire."""
 
     kind: Kind
     durable: bool
@@ -123,17 +125,13 @@ class Shape:
         return "; ".join([*parts, *(f"{name}: {one}" for name, one in others.items() if one is not None)])
 
 
-METHODS = 3
-
-
 def method_name(number: int) -> str:
     return f"method_{number}"
 
 
-def draw_shape(stream: Stream) -> Shape:
+def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
     """Return a class that the manual allows."""
-    kind, durable = stream.choice(KINDS), stream.chance(0.45)
-    hands_over = not durable and stream.chance(0.7)
+    durable, hands_over = keeping == "Durable", keeping == "hand_over"
 
     def hook(present: bool) -> Hook | None:
         return Hook(stream.choice((None, None, *MOMENTS_S)), stream.chance(0.2)) if present else None
@@ -145,18 +143,26 @@ def draw_shape(stream: Stream) -> Shape:
     reminder, task = program(0.25, concurrent=False), program(0.25)
     starts = [Step(Verb.REMIND, stream.choice(MOMENTS_S))] * bool(reminder) + [Step(Verb.SPAWN)] * bool(task)
     sizes = (0, 0, 0, 0, LARGE_BYTES, HUGE_BYTES if kind == "singleton" else 0)
+    endings = [
+        Verb.RAISE,
+        Verb.RAISE,
+        Verb.RAISE,
+        Verb.RETIRE,
+        Verb.RETIRE_WITHIN,
+        Verb.RETIRE_WITHIN,
+        Verb.EXPIRE,
+    ]
+    lasts = [None] * METHODS + stream.sample(endings, RARE_METHODS)
     return Shape(
         kind,
         durable,
-        tuple(
-            _method(stream, starts, durable=durable, rare=number == METHODS - 1) for number in range(METHODS)
-        ),
+        tuple(_method(stream, starts, last, durable=durable) for last in lasts),
         take_over=hook(not durable or stream.chance(0.5)),
         hand_over=hook(hands_over),
         reconcile=hook(hands_over and stream.chance(0.5)),
         terminate=hook(stream.chance(0.3)),
         run=program(0.15),
-        job=program(0.0 if kind == "entity" else 0.35),
+        job=program(0.0 if kind == "entity" else 0.3),
         reminder=reminder,
         task=task,
         missed="skip" if stream.chance(0.25) else "once",
@@ -175,14 +181,12 @@ def _change(stream: Stream, *, durable: bool, concurrent: bool) -> list[Step]:
     return [*wait(0.2), *stream.choice(forms), *wait(0.2)]
 
 
-def _method(stream: Stream, starts: list[Step], *, durable: bool, rare: bool) -> Program:
+def _method(stream: Stream, starts: list[Step], last: Verb | None, *, durable: bool) -> Program:
     concurrent = stream.chance(0.3)
     steps = _change(stream, durable=durable, concurrent=concurrent)
     steps += [step for step in starts if stream.chance(0.5)]
-    if rare:
-        last = stream.choice((Verb.RAISE, Verb.RAISE, Verb.RETIRE, Verb.RETIRE_WITHIN, Verb.EXPIRE, None))
-        if last is Verb.RAISE and not concurrent:
-            del steps[1 + stream.below(len(steps)) :]
-        if last is not None:
-            steps.append(Step(last, stream.choice(MOMENTS_S[:3])))
+    if last is Verb.RAISE and not concurrent:
+        del steps[1 + stream.below(len(steps)) :]
+    if last is not None:
+        steps.append(Step(last, stream.choice(MOMENTS_S[:3]) if last is Verb.EXPIRE else WRITES_S))
     return Program(tuple(steps), concurrent, idempotent=stream.chance(0.3))

@@ -21,6 +21,11 @@ from .shape import Hook, Program, Shape, Step, Verb, method_name
 PERIOD_S = 1  # of `run` and of the job
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
 
+MIDWAY = "shapes: a message awaits between the halves of its change"
+SAVING = "shapes: a save begins"
+AHEAD = "shapes: a checkpoint begins that is ahead of the memory for hand_over"
+RETIRING = "shapes: an object retires"
+
 Books = dict[str, Any]  # "debits" and "credits", each a list of changes
 
 
@@ -123,6 +128,8 @@ class Shaped(Singleton[Any]):
                 self._enter(f"{step.verb}s", change)
                 self._midway = step.verb is Verb.DEBIT
             case Verb.WAIT:
+                if self._midway:
+                    reachable(MIDWAY)
                 return asyncio.sleep(step.seconds)
             case Verb.SAVE:
                 return self._save()
@@ -133,7 +140,7 @@ class Shaped(Singleton[Any]):
             case Verb.RETIRE:
                 return self._retire()
             case Verb.RETIRE_WITHIN:
-                return self._retire_within(step.seconds)
+                return self._retire_within(self.witness.context.stream.uniform(0.0, step.seconds))
             case Verb.EXPIRE:
                 self._expiry = asyncio.create_task(self._expire(step.seconds))
             case Verb.REMIND:
@@ -152,6 +159,7 @@ class Shaped(Singleton[Any]):
         context, value = self.witness.context, {"owner": self._owner, "guarded": self.shape.kind == "entity"}
         invoked = context.invoke(f"retire/{next(self.witness.numbers)}", "delete", str(self.name), value)
         outcome: Completion = "ok"
+        reachable(RETIRING)
         try:
             await self.retire()
         except asyncio.CancelledError:
@@ -215,7 +223,7 @@ class ShapedDurable(Shaped, Durable):
 
     async def _save(self) -> None:
         changes = self._books()["debits"]
-        reachable("shapes: a save begins")
+        reachable(SAVING)
         await self.state.save()
         self._note("saved", changes)
 
@@ -237,12 +245,14 @@ class ShapedWithCheckpoints(Shaped):
         await self._checkpoint(self._books())
 
     async def _save_first(self, change: int) -> None:
+        if self.shape.hand_over is not None:
+            reachable(AHEAD)
         await self._checkpoint({side: [*changes, change] for side, changes in self._memory.items()})
         for side in self._memory:
             self._enter(side, change)
 
     async def _checkpoint(self, books: Books) -> None:
-        reachable("shapes: a checkpoint begins")
+        reachable(SAVING)
         await self.checkpoint(books)
         self._note("saved", books["debits"])
 

@@ -1,7 +1,8 @@
 """The shapes workload: the seed also draws the classes of the singletons and entities (`shape.py`).
 
-Clients call their methods, alone or in quick succession, with a key or without. Some time out or are cancelled. Objects are also
-moved, paused and deleted from outside.
+A run has one class for each kind of object and each way to keep a state, and a few objects of each. Clients call them alone, in quick
+succession or all together, with a key or without. Some calls time out or are cancelled. Objects are also moved, paused and deleted
+from outside. Some faults are aimed at the steps of their methods.
 
 What must hold, for each class that the manual allows:
 
@@ -10,7 +11,7 @@ What must hold, for each class that the manual allows:
 * No state has half of a change, a change twice, or one that was deleted.
 * A call that is not meant to be repeated begins at most once, and never if its error says so.
 * One instance of an object acts at a time, and each has a higher fence than all before it.
-* After the heal, every node reaches every object.
+* After the heal, every node reaches every class, and every object can be read.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache, partial
-from typing import Any, ClassVar
+from typing import Any, get_args
 
 from quorate.core import CallError, Ref, RemoteError
 from quorate.jepsen_like.checkers import check_effects, check_fences, check_liveness, check_states
@@ -30,27 +31,33 @@ from quorate.node import Node
 from quorate.registry import Name, SingletonError
 from quorate.registry.records.keys import encode_name, partition_of
 
-from .base import PlannedOp, Skipped, Workload, no_surprises, on_all, planned, probe
+from .base import CLIENTS_PER_NODE, PlannedOp, Skipped, Workload, no_surprises, on_all, planned, probe
 from .context import Outcome, RunContext
-from .shape import METHODS, MOMENTS_S, draw_shape, method_name
-from .shaped_classes import Shaped, Witness, class_of
+from .shape import METHODS, MOMENTS_S, RARE_METHODS, WRITES_S, Keeping, Kind, draw_shape, method_name
+from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, class_of
 
-CLASSES = tuple(f"Shape{letter}" for letter in "ABCDEFGH")
-SECOND, RARE = 0.3, 0.15  # the shares of the calls that go to a class's second object, and to its rare method
-OTHERS = {"read": 0.08, "move": 0.05, "pause": 0.02, "delete": 0.01}  # their shares of the operations
-FOLLOWED = 0.5  # the share of the operations that another call to the same object follows
+CLASSES: dict[str, tuple[Kind, Keeping]] = {
+    f"Shape{letter}": both
+    for letter, both in zip("ABCDEFGHI", itertools.product(get_args(Kind), get_args(Keeping)), strict=True)
+}
+IN_PARTITION = 4  # objects of a class that has partitions; the others have one
+RARE = 0.2  # the share of the calls that go to a method that raises or retires
+OTHERS = {"read": 0.08, "move": 0.1, "pause": 0.04, "delete": 0.02}  # their shares of the operations
+TOGETHER = 0.5  # the share of the operations that come with calls to the other objects of the class
+FOLLOWED = 0.3  # the share of the operations that another call to the same object follows
 PATIENCES_S = (0.001, 0.05, 1.0, 1.0, 1.0, 5.0)
 CALL_S, PAUSE_S = 2.0, 0.3
 READY_S = 40.0  # after the heal, until an object can be read; failed starts are retried after up to 30 s
 
 
 @cache
-def keys_of(kind: str) -> tuple[str, str]:
-    """The names of a class's two objects. They are in the same partition, if it has partitions."""
-    keys = (f"{kind}/{number}" for number in itertools.count())
+def keys_of(name: str) -> tuple[str, ...]:
+    """The names of a class's objects. If it has partitions, they are in the same one."""
+    keys = (f"{name}/{number}" for number in itertools.count())
     first = next(keys)
-    shared = partition_of(kind, encode_name(first))
-    return first, next(key for key in keys if partition_of(kind, encode_name(key)) == shared)
+    shared = partition_of(name, encode_name(first))
+    others = (key for key in keys if partition_of(name, encode_name(key)) == shared)
+    return first, *itertools.islice(others, 0 if CLASSES[name][0] == "singleton" else IN_PARTITION - 1)
 
 
 class ShapesWorkload(Workload):
@@ -59,14 +66,16 @@ class ShapesWorkload(Workload):
     name = "shapes"
     doc = "singletons and entities whose classes the seed draws: their hooks, awaits, saves and ends"
     simulated_only = True
-    moments: ClassVar[tuple[str, ...]] = ("shapes: a checkpoint begins", "shapes: a save begins")
+    moments = (MIDWAY, SAVING, AHEAD, AHEAD, AHEAD, RETIRING)
 
     def __init__(self) -> None:
         self._witness = Witness()
         self._kinds: dict[str, type[Shaped]] = {}  # by key
 
     def choose(self, stream: Stream) -> None:
-        self.exports = tuple(class_of(draw_shape(stream), name, self._witness) for name in CLASSES)
+        self.exports = tuple(
+            class_of(draw_shape(stream, *both), name, self._witness) for name, both in CLASSES.items()
+        )
         self._kinds = {key: kind for kind in self.exports for key in keys_of(kind.__name__)}
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
@@ -75,24 +84,37 @@ class ShapesWorkload(Workload):
         def call() -> dict[str, Any]:
             return {
                 "id": next(ids),
-                "method": METHODS - 1 if stream.chance(RARE) else stream.below(METHODS - 1),
+                "method": METHODS + stream.below(RARE_METHODS)
+                if stream.chance(RARE)
+                else stream.below(METHODS),
                 "within_s": stream.choice(PATIENCES_S),
                 "how": stream.choice(("timeout", "timeout", "cancel", "key")),
             }
 
         def draw(stream: Stream) -> tuple[str, str, Any]:
-            key = keys_of(stream.choice(CLASSES))[stream.chance(SECOND)]
+            key = stream.choice(keys_of(stream.choice(list(CLASSES))))
             for f, share in OTHERS.items():
                 if stream.chance(share):
                     return f, key, stream.choice([*nodes, None]) if f == "move" else None
             return "call", key, call()
 
         ops: list[PlannedOp] = []
-        for op in planned(stream, nodes, time_s, rate * (1 - FOLLOWED), draw):
-            ops.append(op)
-            while stream.chance(FOLLOWED):
-                ops.append(replace(op, f="call", value=call() | {"after_s": stream.choice(MOMENTS_S[:3])}))
-        return tuple(ops)
+        for first in planned(stream, nodes, time_s, rate / 2, draw):
+            siblings = keys_of(first.key.partition("/")[0]) if stream.chance(TOGETHER) else ()
+            clients = [
+                (first.client + step) % (CLIENTS_PER_NODE * len(nodes)) for step in range(1, IN_PARTITION)
+            ]
+            together = [
+                PlannedOp(round(first.at_s + stream.uniform(0.0, WRITES_S), 4), client, "call", key, call())
+                for client, key in zip(clients, (key for key in siblings if key != first.key), strict=False)
+            ]
+            for op in (first, *together):
+                ops.append(op)
+                while stream.chance(FOLLOWED):
+                    ops.append(
+                        replace(op, f="call", value=call() | {"after_s": stream.choice(MOMENTS_S[:3])})
+                    )
+        return tuple(sorted(ops, key=lambda op: op.at_s))
 
     def enter(self, context: RunContext, node: str) -> None:
         self._witness.context = context
@@ -178,14 +200,14 @@ class ShapesWorkload(Workload):
     # -- the end -------------------------------------------------------------------------------------------
 
     async def settle(self, context: RunContext) -> None:
-        """Read each object from every node. Then let the owners that were cut off hand in their states, and read again."""
+        """Reach each class from every node. Then give cut-off owners time to hand in their states, and read all objects."""
         self._witness.calm = True
         keys = sorted({str(op.key) for op in context.history if op.key in self._kinds})
-        reader, *_ = await on_all(context, self._probe, keys)
+        await on_all(context, self._probe, list({self._kinds[key]: key for key in keys}.values()))
         await context.sleep(CALL_S)
-        await context.on(reader, self._probe, keys, "again ")
+        await context.on(next(filter(context.ready, context.nodes)), self._probe, keys, "at last ")
 
-    async def _probe(self, context: RunContext, node: str, keys: Sequence[str], again: str = "") -> None:
+    async def _probe(self, context: RunContext, node: str, keys: Sequence[str], when: str = "") -> None:
         here = context.node(node)
 
         async def read(key: str) -> None:
@@ -194,7 +216,7 @@ class ShapesWorkload(Workload):
             await self._read(context, here, PlannedOp(0.0, 0, "read", key))
 
         await asyncio.gather(
-            *(probe(context, node, f"{key} {again}from {node}", READY_S, partial(read, key)) for key in keys)
+            *(probe(context, node, f"{key} {when}from {node}", READY_S, partial(read, key)) for key in keys)
         )
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
