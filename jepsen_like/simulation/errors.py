@@ -38,6 +38,7 @@ _ADVICE = {  # by a word in the name of what was used
     "uuid1": "Write uuid.uuid4().",
     "_time": "Write time.perf_counter().",
     "sleep": "Write `await asyncio.sleep(seconds)`.",
+    "a lock": "Simulated processes share their globals, so create the lock in the function or in the object.",
     "a wait": "Wait in `await asyncio.to_thread(...)`, or use asyncio's Event or Queue.",
 }
 _OF_SOCKETS = (

@@ -51,6 +51,8 @@ _TOOLS = frozenset(
     ]
 )
 _TOOLS_WITH_CALLEES = frozenset(["importlib", "logging", "bdb"])
+_OWN_LOCKS = sys.stdlib_module_names | _TOOLS | {"quorate"}  # these hold no lock while they sleep
+_LOCKS: tuple[Any, ...] = type(threading.Lock()), type(threading.RLock())
 _WALL_CLOCKS = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
 _FORBIDDEN = (
     *((time, f"{name}{unit}", f"time.{name}{unit}()") for name in ("process_time", "thread_time") for unit in ("", "_ns")),
@@ -244,6 +246,16 @@ def _waiting(real: Callable[[], object]) -> Callable[[], object]:
     return allocate
 
 
+def _locking(real: Callable[..., bool], _: object) -> Callable[..., bool]:
+    def acquire(lock: object, *args: Any, **kwargs: Any) -> bool:
+        program = RUNNING.program
+        if program is None or package_of(sys._getframe(1)) in _OWN_LOCKS:
+            return real(lock, *args, **kwargs)
+        return program.acquire(lock, real, *args, **kwargs)
+
+    return acquire
+
+
 def _signal(program: Program, real: object, number: int, handler: object) -> object:
     if (install := program.place().signal) is None:
         raise NotSimulated("a signal")
@@ -264,6 +276,11 @@ class _Patches:
             *_clocks(),
             *_randomness(self._outside),
             Attribute(threading, "_allocate_lock", _waiting),
+            *(
+                Method(kind, name, partial(_locking, kind.acquire))
+                for kind in _LOCKS
+                for name in ("acquire", "__enter__")
+            ),
             Attribute(signal, "signal", _simulating("a signal", _signal)),
             Attribute(socket, "gethostname", _simulating("socket.gethostname()", _host_name)),
             *(

@@ -25,6 +25,7 @@ T = TypeVar("T")
 
 POOL_THREADS = 32  # of one process; the most that asyncio's default executor has
 THREAD_START_S = (WAKE_S, 0.001)
+LOCK_LOOK_S = 0.005  # between two attempts to acquire a lock
 _SEED = random.seed
 
 
@@ -96,6 +97,7 @@ class Program:
             self.outside = copy_context()
         self._places: dict[Group | None, Place] = {None: Place(loop, self.outside, None, None)}
         self._threads: dict[SimThread, None] = {}
+        self._holders: dict[object, tuple[Place, SimThread | None]] = {}  # the last of each lock
 
     def seed(self, seed: int) -> None:
         """Start all random numbers again, also those of the module `random`."""
@@ -140,6 +142,26 @@ class Program:
             raise NotSimulated("time.sleep() outside of a node")
         elif seconds and place.group is not None:  # a shorter block would not show on the clock
             self.loop.spend(max(seconds / place.rate, 1.01 * TURN_S) / place.group.slowness)
+
+    def acquire(
+        self, lock: object, real: Callable[..., bool], blocking: bool = True, timeout: float = -1
+    ) -> bool:
+        """Acquire a `Lock` or an `RLock`. If simulated code holds it, that has to run meanwhile."""
+        place, thread = self.place(), CURRENT.thread
+        until_s = place.now() + timeout / place.rate if timeout >= 0 else float("inf")
+        while not real(lock, False):
+            if not blocking or place.now() >= until_s:
+                return False
+            if lock not in self._holders:
+                return real(lock, True, timeout)
+            where, holder = self._holders[lock]
+            if (holder is not None and holder.killed) or (where.group is not None and where.group.ended):
+                raise NotSimulated("a lock that a killed process holds")
+            if thread is None:
+                raise NotSimulated("a wait for a thread that blocks the event loop")
+            self.sleep(LOCK_LOOK_S)
+        self._holders[lock] = place, thread
+        return True
 
     def thread(self, place: Place, function: Callable[[], object], fields: Mapping[str, object]) -> SimThread:
         """Return a thread that calls `function` after its first `wake`."""

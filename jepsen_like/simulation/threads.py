@@ -152,7 +152,7 @@ class SimThread:
                     Hang(
                         f"a blocking function has run for {STUCK_S:g} real seconds without sleeping "
                         f"({caller(self._frame())}). Simulated time passes only while it waits, so call time.sleep() in "
-                        "each round of a loop, and hold no threading.Lock while you sleep."
+                        "each round of a loop."
                     )
                 )
                 return

@@ -25,7 +25,7 @@ import pytest
 
 import quorate
 from quorate.core import Codec
-from quorate.jepsen_like import Hang, Simulation, simulate
+from quorate.jepsen_like import Hang, NotSimulated, Simulation, simulate
 from quorate.jepsen_like.simulation import threads
 from quorate.jepsen_like.simulation.clock import EPOCH_S
 
@@ -183,6 +183,7 @@ def test_users_draws_change_no_choice_of_the_simulation() -> None:
     assert trace(1, shops=False) == trace(1, shops=False, extra_draws=True)
 
 
+@pytest.mark.long
 def test_a_seed_gives_the_same_trace_in_another_process() -> None:
     program = f"from {__name__} import trace; print(trace(1))"
     environment = {**os.environ, "PYTHONHASHSEED": "4711"}
@@ -236,6 +237,44 @@ def test_threads_wait_for_queues_events_and_the_loop_in_simulated_time() -> None
         assert monotonic() - began == pytest.approx(4, abs=0.01)
 
     on_a_node(work)
+
+
+@pytest.mark.parametrize("lock", [threading.Lock(), threading.RLock()], ids=["Lock", "RLock"])
+def test_threads_take_turns_at_a_lock_which_the_loop_cannot_wait_for(lock: Any) -> None:
+    def hold() -> None:
+        with lock:
+            sleep(1)
+
+    async def work(sim: Simulation) -> None:
+        began = monotonic()
+        await asyncio.gather(asyncio.to_thread(hold), asyncio.to_thread(hold))
+        assert monotonic() - began == pytest.approx(2, abs=0.02)
+        asyncio.get_running_loop().run_in_executor(None, hold)
+        await asyncio.sleep(0.1)
+        assert not await asyncio.to_thread(lambda: lock.acquire(timeout=0.1))
+        hold()
+
+    with pytest.raises(NotSimulated, match=r"a wait .*test_program\.py:\d+ in hold"):
+        on_a_node(work)
+    assert lock.acquire(blocking=False)
+
+
+def test_a_lock_of_a_killed_process_is_an_error() -> None:
+    lock = threading.Lock()
+
+    def hold() -> None:
+        with lock:
+            sleep(60)
+
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1) as sim:
+            sim.start("n1", asyncio.to_thread(hold))
+            await sim.run_for(0.1)
+            sim.kill("n1")
+            await asyncio.to_thread(hold)
+
+    with pytest.raises(NotSimulated, match=r"a lock that a killed process holds .* create the lock in"):
+        simulate(main)
 
 
 def test_the_pool_has_a_limit() -> None:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
@@ -123,3 +124,29 @@ def test_each_name_has_its_own_fence_and_each_run_an_empty_table() -> None:
     simulate(main)
     with pytest.raises(quorate.ConfigError, match="only in a simulation"):
         TABLE.rows("a")
+
+
+class Receipts(quorate.Singleton[None]):
+    async def issue(self) -> list[Any]:
+        receipt = [str(uuid4()), time.time()]
+        await asyncio.to_thread(TABLE.write, "receipts", *receipt, fence=self.fence)
+        return receipt
+
+
+async def issue(node: quorate.Node) -> Any:
+    return await (await node.singleton(quorate.Name(Receipts, "receipts"))).call(Receipts.issue)
+
+
+def test_ordinary_code_passes_under_faults_and_replays() -> None:
+    async def body(given: Mapping[str, Any]) -> None:
+        await given["clients"].repeat(lambda: given["clients"].call(issue))
+        assert all(
+            TABLE.rows("receipts")[op.value[0]] == op.value[1]
+            for op in given["history"]
+            if op.type == "ok" and op.f == "issue"
+        )
+
+    scenario = Scenario("receipts", body, RunSpec(nodes=3, time_s=8, faults="kill,pause,clock"), [Receipts])
+    first, again = try_seed(scenario, 1).record, try_seed(scenario, 1).record
+    assert first.outcome == "valid"
+    assert (first.trace_hash, first.history.dump()) == (again.trace_hash, again.history.dump())
