@@ -41,6 +41,9 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
         reader.look("sed", lambda _: True)
         reader.look("test_calm.py", lambda _: True)
 
+        fails(reader, "pytest -q test_poller.py", r"\d s  ")
+        reader.look("sed", lambda _: True)
+
         reader.look("mine:Payments", lambda _: True)
         assert "linearizable: bank: entry" in fails(reader, "--shrink", r"deposit|entry")
         assert "invalid: 1 seed" in reader.type("--plan")
