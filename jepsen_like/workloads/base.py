@@ -75,6 +75,8 @@ class Workload(ABC):
     """Whether `check` allows for a lost end of the log (`losses.py`). Only then does "all" simulate that fault."""
     moments: ClassVar[tuple[str, ...]] = ()
     """Names that code on the nodes passes to `reachable`. Simulated plans aim some faults at the node that does so."""
+    request_s: float | None = None
+    """`Timing.request_s` of simulated nodes, if not that of the preset. See `draw_request_s`."""
     simulated_only: ClassVar[bool] = False
     real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True
@@ -141,6 +143,14 @@ class Workload(ABC):
             return bool(await self.act(context, node, process, PlannedOp.from_json(op)))
         except Skipped:
             return None
+
+
+def draw_request_s(stream: Stream) -> float | None:
+    """Return a `Workload.request_s`, which is often short.
+
+    With that of a preset, a session ends before a write times out. So only a short one lets an owner go on with a write in doubt.
+    """
+    return stream.choice((None, None, 0.4, 1.0))
 
 
 def planned(

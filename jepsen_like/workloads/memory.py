@@ -49,6 +49,11 @@ class MemoryWorkload(SingletonsWorkload):
     doc = "calls and moves of singletons that keep large states only in memory"
     fatal = ("kill", "crash", "disk", "rot", "directory", "voter-removed", "restart")
     excuses_losses = False
+    moments: ClassVar[tuple[str, ...]] = (
+        "custody: a parked state is merged",
+        "custody: a new owner has fetched a parked state",
+        "singletons: the state is parked after a lost session",
+    )
     ledger = Notebook
     keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
 

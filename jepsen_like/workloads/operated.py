@@ -40,7 +40,7 @@ SHARES = {"run": 0.1, "deploy": 0.012, "stall": 0.012, "hang": 0.008}  # of the 
 DEADLINES_S = (0.5, 3.0, 14.0)  # of a drain
 HANG_S = 14.0  # longer than a node waits when it stops
 HALF = 0  # no client enters it
-TERMINATE_S = 0.4
+TERMINATE_S = (0.0, 0.4, 0.4, 4.0)  # the last one outlasts the session of the move's target
 BACK_S = 60.0  # for a node that was restarted after the heal
 HUGE = "x" * CHECKPOINT_BYTES
 
@@ -49,7 +49,7 @@ class TerminatingLedger(Ledger):
     """Takes some time to terminate, so that faults strike between that and the commit of a move."""
 
     async def terminate(self, reason: object) -> None:
-        await self.context.sleep(TERMINATE_S)
+        await self.context.sleep(self.context.stream.choice(TERMINATE_S))
 
 
 class HugeLedger(Ledger):
@@ -155,6 +155,7 @@ class OperatedWorkload(PartitionedWorkload):
     simulated_only = True
     fatal = ("rot",)  # each restart could find the damage
     excuses_losses = False
+    moments: ClassVar[tuple[str, ...]] = ("singletons: a state that is too large for the store moves",)
     ledger: ClassVar[type[Ledger]] = TerminatingLedger
     keys: ClassVar[tuple[str, ...]] = ("ledger/0",)
     others: ClassVar[Mapping[str, type[Ledger]]] = {

@@ -31,6 +31,7 @@ from .base import (
     View,
     Workload,
     check_views,
+    draw_request_s,
     no_surprises,
     note_views,
     on_all,
@@ -90,6 +91,9 @@ class RegistryWorkload(Workload):
         ] = {}  # by node: the holder, and until when its session lasts
         self._over: set[str] = set()  # holders whose sessions may be over
         self._held: dict[tuple[str, int, str], float] = {}  # by key, fence and owner: when last seen
+
+    def choose(self, stream: Stream) -> None:
+        self.request_s = draw_request_s(stream)
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         kinds = ("register",) * 5 + ("whereis",) * 4 + ("unregister",) * 3 + ("exit",)

@@ -26,7 +26,18 @@ from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonError, SingletonStatus
 
-from .base import PlannedOp, View, Workload, check_views, no_surprises, note_views, on_all, planned, probe
+from .base import (
+    PlannedOp,
+    View,
+    Workload,
+    check_views,
+    draw_request_s,
+    no_surprises,
+    note_views,
+    on_all,
+    planned,
+    probe,
+)
 from .context import Outcome, RunContext
 
 KEYS = tuple(f"ledger/{number}" for number in range(2))
@@ -146,6 +157,9 @@ class SingletonsWorkload(Workload):
         }
         self._kinds = {key: own[kind] for key, kind in kinds.items()}
         self.exports = tuple(own.values())
+
+    def choose(self, stream: Stream) -> None:
+        self.request_s = draw_request_s(stream)
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         ids, keys = itertools.count(1), sorted(self._kinds)
