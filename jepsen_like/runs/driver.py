@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
+from quorate.consensus import Timing
 from quorate.core.goals import watching
 from quorate.jepsen_like.goals import GoalEvent, Goals, collecting
 from quorate.jepsen_like.history import History, Process
@@ -45,6 +46,7 @@ class Body(ABC):
     exports: Sequence[Any]
     goals: Sequence[GoalEvent] = ()
     command = ""
+    timing: Timing | None = None  # if not that of the preset
 
     @abstractmethod
     async def play(self, run: "Run[Body]") -> None:
@@ -150,6 +152,7 @@ class Run(Generic[B_co]):
             spares=spec.spares,
             store=spec.store,
             preset=spec.preset,
+            timing=self.body.timing,
             order=spec.order,
             exports=self.body.exports,
             snapshot_after_bytes=spec.snapshot_after_bytes,

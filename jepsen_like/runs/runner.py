@@ -8,6 +8,7 @@ The workload is the body that `driver.py` runs.
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 
 from quorate.core import ConfigError
@@ -52,6 +53,8 @@ class _WorkloadBody(Body):
         self.name, self.spec, self.command = spec.workload, spec.settled(), spec.command()
         self._workload = workload = find_workload(spec.workload)()
         workload.choose(Stream(spec.seed, "choices"))
+        if workload.request_s is not None:
+            self.timing = replace(times_of(Preset(spec.preset)).timing, request_s=workload.request_s)
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None

@@ -31,7 +31,11 @@ from quorate.node import Node
 from quorate.registry import Name, SingletonError
 from quorate.registry.records.keys import encode_name, partition_of
 
+<<<<<<< Updated upstream
 from .base import CLIENTS_PER_NODE, PlannedOp, Skipped, Workload, no_surprises, on_all, planned, probe
+=======
+from .base import PlannedOp, Skipped, Workload, draw_request_s, no_surprises, on_all, planned, probe
+>>>>>>> Stashed changes
 from .context import Outcome, RunContext
 from .shape import METHODS, MOMENTS_S, RARE_METHODS, WRITES_S, Keeping, Kind, draw_shape, method_name
 from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, class_of
@@ -77,6 +81,7 @@ class ShapesWorkload(Workload):
             class_of(draw_shape(stream, *both), name, self._witness) for name, both in CLASSES.items()
         )
         self._kinds = {key: kind for kind in self.exports for key in keys_of(kind.__name__)}
+        self.request_s = draw_request_s(stream)
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         ids = itertools.count(1)
