@@ -31,11 +31,17 @@ from quorate.node import Node
 from quorate.registry import Name, SingletonError
 from quorate.registry.records.keys import encode_name, partition_of
 
-<<<<<<< Updated upstream
-from .base import CLIENTS_PER_NODE, PlannedOp, Skipped, Workload, no_surprises, on_all, planned, probe
-=======
-from .base import PlannedOp, Skipped, Workload, draw_request_s, no_surprises, on_all, planned, probe
->>>>>>> Stashed changes
+from .base import (
+    CLIENTS_PER_NODE,
+    PlannedOp,
+    Skipped,
+    Workload,
+    draw_request_s,
+    no_surprises,
+    on_all,
+    planned,
+    probe,
+)
 from .context import Outcome, RunContext
 from .shape import METHODS, MOMENTS_S, RARE_METHODS, WRITES_S, Keeping, Kind, draw_shape, method_name
 from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, class_of
