@@ -197,18 +197,11 @@ class History:
 
     def notes(self, f: str) -> list[Op]:
         """The observations with this `f`, in the order in which they were recorded."""
-        found: list[Op] = []
-        under_way: set[Process] = set()
-        for op in self._ops:
-            if op.f != f:
-                continue
-            if op.type == "invoke":
-                under_way.add(op.process)
-            elif op.process in under_way:
-                under_way.discard(op.process)
-            else:
-                found.append(op)
-        return found
+        return _without_invocation(op for op in self._ops if op.f == f)
+
+    def observations(self) -> list[Op]:
+        """All entries that neither begin nor complete an operation, including those of the nemesis."""
+        return _without_invocation(self._ops)
 
     # -- text ----------------------------------------------------------------------------------------------
 
@@ -236,8 +229,13 @@ class History:
 
         Entries with the same time keep their order. Raises `HistoryError`.
         """
+        return cls.of(sorted(entries, key=lambda op: op.time_ns))
+
+    @classmethod
+    def of(cls, entries: Iterable[Op]) -> "History":
+        """Return the history of these entries, numbered in the given order. Raises `HistoryError`."""
         history = cls()
-        for index, op in enumerate(sorted(entries, key=lambda op: op.time_ns)):
+        for index, op in enumerate(entries):
             history._admit(Op(index, op.time_ns, op.process, op.type, op.f, op.key, op.value))
         return history
 
@@ -250,9 +248,9 @@ class History:
     def from_json(cls, text: str, *, paired: bool = False) -> "History":
         """Parse JSON lines or a JSON array. Empty lines, comments and a header are skipped. Raises `HistoryError`.
 
-        An entry needs `process`, `type` and `f`. If it has an `index`, that must be its position. With `paired`, a
-        client cannot complete what it did not invoke. A numbered process may still observe, if the entry is as `dump`
-        writes it and nobody invokes its `f`.
+        An entry needs `process`, `type` and `f`. If it has an `index`, that must be its position. With `paired`,
+        an `ok` or a `fail` needs its invocation. Only an entry as `dump` writes it can be an observation: if nobody
+        invokes its `f`, or if its process has a name and never invokes that `f`.
         """
         history = cls()
         unpaired: list[tuple[int, Op, bool]] = []
@@ -267,9 +265,11 @@ class History:
                         unpaired.append((line, op, dumped))
         except ValueError as error:
             raise HistoryError(str(error)) from error
-        invoked = {op.f for op in history if op.type == "invoke"} if unpaired else set()
+        invoked = {(op.process, op.f) for op in history if op.type == "invoke"} if unpaired else set()
+        functions = {f for _, f in invoked}
         for line, op, dumped in unpaired:
-            if not dumped or op.f in invoked:
+            numbered = str(op.process).strip().isdecimal()
+            if not dumped or (op.process, op.f) in invoked or (numbered and op.f in functions):
                 raise HistoryError(f"line {line}: {not_invoked(op.process, op.f)}")
         return history
 
@@ -288,9 +288,26 @@ class History:
             raise HistoryError(f"line {line}: {error}") from None
 
 
+def _without_invocation(entries: Iterable[Op]) -> list[Op]:
+    found: list[Op] = []
+    under_way: set[Process] = set()
+    for op in entries:
+        if op.type == "invoke":
+            under_way.add(op.process)
+        elif op.process in under_way:
+            under_way.discard(op.process)
+        else:
+            found.append(op)
+    return found
+
+
+def is_nemesis(process: Process) -> bool:
+    return isinstance(process, str) and process.startswith("nemesis")
+
+
 def needs_invocation(process: Process, type_: OpType) -> bool:
-    """Whether an entry is the definite outcome of a client's operation. Clients are numbered, also as in "1"."""
-    return type_ in ("ok", "fail") and (isinstance(process, int) or process.strip().isdecimal())
+    """Whether an entry of a file claims to be the definite outcome of an operation."""
+    return type_ in ("ok", "fail") and not is_nemesis(process)
 
 
 def not_invoked(process: Process, f: str) -> str:

@@ -12,9 +12,14 @@ The *candidates* are the orders of the window's operations, each up to the first
 out. Excused operations may take effect between the steps.
 
 All three are searched for within a budget of steps. If it runs out, the culprit may be later and the window larger than
-necessary, but the window still has no order. Pure.
+necessary, but the window still has no order.
+
+In a long history, only a slice before the culprit is searched (see `slices.py`), so the cost does not grow with what came
+before. The window then begins with the slice's anchor, which a minimal one might do without. If there is no such slice, the
+window shows the culprit's *surroundings*: the last few operations before it, which alone may well have an order. Pure.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
@@ -22,79 +27,129 @@ from typing import cast
 
 from quorate.jepsen_like.record import Candidate, Window
 
+from .budget import Budget
 from .models import ABSENT, Effect, Model, Refusal, State
 from .operations import Operation
-from .search import Search
+from .search import Frontier, Search
+from .slices import Slice, cut_at, impossible_slice
 
 SHOWN = 3  # possible states that the line lists
-SHARES = 8
-LEAST_SHARE = 1_000
+SHORT = 100  # operations; a history up to this length is searched whole, unless that was too hard
+WHOLE_LIMIT = 1_000  # operations; so is one up to this length, if it has no impossible slice
+WINDOW_LIMIT = (
+    12  # operations; if the budget leaves a larger window of a long history, the surroundings are shown
+)
+SURROUNDINGS = 5  # operations
 CANDIDATES_LIMIT = 12
 ORDERED_LIMIT = 8  # operations; a larger window has no candidates
 PERMUTED_LIMIT = 3  # operations; in a larger window, orders that contradict real time are not listed
 
 
-class Budget:
-    """The remaining steps. A search gets only a part of them, so that a hard one leaves some for the others."""
-
-    def __init__(self, steps: int) -> None:
-        self._left = steps
-
-    def search(self, operations: Sequence[Operation], initial: State) -> Search:
-        """Return a search that has advanced as far as the budget allows."""
-        search = Search(operations, initial)
-        share = min(self._left, LEAST_SHARE + self._left // SHARES)
-        search.advance(share, states=share)
-        self._left -= search.steps
-        return search
-
-    def impossible(self, operations: Sequence[Operation], initial: State) -> bool | None:
-        """Whether these operations have no order, or None if the budget was too small to decide."""
-        outcome = self.search(operations, initial).outcome
-        return None if outcome is None else outcome == "invalid"
-
-
 def explain(key: str | None, operations: Sequence[Operation], model: Model, *, max_steps: int) -> Window:
-    """Return the window of a key whose operations have no order."""
-    budget = Budget(max_steps)
-    until = _first_bad(operations, model.initial, budget)
-    cut = _cut(operations, until)
+    """Return the window of a key whose operations have no order. Searches all of them, so it suits short histories."""
+    return _window(key, operations, model, 0, Budget(max_steps))
+
+
+def explain_frontier(
+    key: str | None,
+    operations: Sequence[Operation],
+    model: Model,
+    frontier: Frontier,
+    known: Slice | None,
+    budget: Budget,
+) -> Window:
+    """Return the window of a key whose search has failed at `frontier`. `known` is an impossible slice, if one was found."""
+    cut = cut_at(operations, frontier.latest)
+    if len(cut) <= SHORT and known is None:
+        return _window(key, cut, model, frontier.earliest, budget)
+    window = None
+    if found := known or _slice_within(cut, frontier, budget):
+        window = _window(
+            key,
+            found.operations,
+            replace(model, initial=found.anchor.effect.leaves),
+            frontier.earliest,
+            budget,
+        )
+        window = _anchored(window, found.anchor, cut, model)
+    elif len(cut) <= WHOLE_LIMIT:
+        window = _window(key, cut, model, frontier.earliest, budget)
+    if window is None or (not budget.left and len(window.indices) > 2 * WINDOW_LIMIT):
+        return _surroundings(key, cut, model, frontier, exhaustive=known is None)
+    return window
+
+
+def _slice_within(cut: Sequence[Operation], frontier: Frontier, budget: Budget) -> Slice | None:
+    """Look for a slice with a part of the budget, so that the rest can make it small."""
+    part = Budget(budget.left // 4)
+    found = impossible_slice(cut, frontier, part)
+    budget.used += part.used
+    return found
+
+
+def _anchored(window: Window, anchor: Operation, cut: Sequence[Operation], model: Model) -> Window:
+    """Add the anchor to the window of its slice, unless the culprit is impossible in every state that there ever was."""
+    culprit = next(operation for operation in reversed(cut) if operation.completed == window.culprit)
+    states = {
+        model.initial,
+        *(one.effect.leaves for one in cut if one is not culprit and not one.effect.reads),
+    }
+    if ABSENT not in states and all(isinstance(culprit.effect.step(state), Refusal) for state in states):
+        alone = Candidate((culprit.invoked,), window.why)
+        return replace(window, indices=_entries([culprit]), candidates=(alone,))
+    others = len(window.indices) // 2 - 1
+    return replace(
+        window,
+        indices=tuple(sorted({*_entries([anchor]), *window.indices})),
+        why=_no_order(culprit, others + 1) if window.why == _no_order(culprit, others) else window.why,
+        candidates=tuple(replace(one, steps=(anchor.invoked, *one.steps)) for one in window.candidates),
+    )
+
+
+def _surroundings(
+    key: str | None, cut: Sequence[Operation], model: Model, frontier: Frontier, *, exhaustive: bool
+) -> Window:
+    """Return the culprit with the last changes before it. Only an `exhaustive` search knows all states at its frontier."""
+    culprit = next(operation for operation in reversed(cut) if operation.completed == frontier.latest)
+    changes = (one for one in reversed(cut) if one is not culprit and not one.effect.reads)
+    why = f"{culprit.effect.text} fits no order of the {len(cut) - 1:,} operations before it"
+    if exhaustive and frontier.earliest == frontier.latest and 0 < len(frontier.states) <= SHOWN:
+        why += f", after which {model.noun} is {_either(frontier.states, model)}"
+    return Window(key, _entries([culprit, *islice(changes, SURROUNDINGS)]), frontier.latest, why)
+
+
+def _window(
+    key: str | None, operations: Sequence[Operation], model: Model, earliest: int, budget: Budget
+) -> Window:
+    until = _first_bad(operations, model.initial, earliest, budget)
+    cut = cut_at(operations, until)
     culprit = next(operation for operation in cut if operation.completed == until)
     kept = _shrink(cut, culprit, model.initial, budget)
-    why = _expectation(cut, culprit, model, budget)
-    if why is None:
-        others = len(kept) - 1
-        why = f"{culprit.effect.text} cannot be linearized with the {others} other operations of this window"
-        if not others:
-            why = f"{culprit.effect.text} cannot be linearized, whatever else took effect"
-    entries = {operation.invoked for operation in kept}
-    entries |= {operation.completed for operation in kept if operation.completed is not None}
+    why = _expectation(cut, culprit, model, budget) or _no_order(culprit, len(kept) - 1)
     candidates = (
         _candidates([], kept, _excused(cut, kept), model, budget) if len(kept) <= ORDERED_LIMIT else ()
     )
-    return Window(key, tuple(sorted(entries)), until, why, tuple(islice(candidates, CANDIDATES_LIMIT)))
+    return Window(key, _entries(kept), until, why, tuple(islice(candidates, CANDIDATES_LIMIT)))
 
 
-def _cut(operations: Sequence[Operation], until: int) -> list[Operation]:
-    """Return what was invoked before entry `until`. Operations that complete later may take effect or not."""
-    cut: list[Operation] = []
-    for operation in operations:
-        if operation.invoked > until:
-            break
-        if operation.completed is None or operation.completed <= until:
-            cut.append(operation)
-        elif not operation.effect.reads:
-            cut.append(replace(operation, completed=None, excused=False))
-    return cut
+def _entries(operations: Sequence[Operation]) -> tuple[int, ...]:
+    ends = {entry for one in operations for entry in (one.invoked, one.completed) if entry is not None}
+    return tuple(sorted(ends))
 
 
-def _first_bad(operations: Sequence[Operation], initial: State, budget: Budget) -> int:
-    """Return the first completion with which there is no order. Without it there is one."""
+def _no_order(culprit: Operation, others: int) -> str:
+    if not others:
+        return f"{culprit.effect.text} cannot be linearized, whatever else took effect"
+    return f"{culprit.effect.text} cannot be linearized with the {others} other operations of this window"
+
+
+def _first_bad(operations: Sequence[Operation], initial: State, earliest: int, budget: Budget) -> int:
+    """Return the first completion with which there is no order. Without it there is one. It is not before `earliest`."""
     completions = sorted(operation.completed for operation in operations if operation.completed is not None)
-    low, high = 0, len(completions) - 1  # it is in completions[low:high + 1]
+    low, high = bisect_left(completions, earliest), len(completions) - 1  # it is one of these
     while low < high:
         middle = (low + high) // 2
-        match budget.impossible(_cut(operations, completions[middle]), initial):
+        match budget.impossible(cut_at(operations, completions[middle]), initial):
             case None:
                 break
             case True:
@@ -113,9 +168,9 @@ def _shrink(cut: Sequence[Operation], culprit: Operation, initial: State, budget
     ]
     needed.sort(key=lambda operation: (_tells(operation.effect), operation.invoked))
     size = max(1, len(needed))
-    while needed:
+    while needed and budget.left:
         start = 0
-        while start < len(needed):
+        while start < len(needed) and budget.left:
             fewer = needed[:start] + needed[start + size :]
             if _still_impossible(cut, fewer, culprit, initial, budget):
                 needed = fewer
@@ -166,9 +221,13 @@ def _expectation(cut: Sequence[Operation], culprit: Operation, model: Model, bud
     return _only(culprit, possible, model)
 
 
+def _either(states: Sequence[State], model: Model) -> str:
+    shown = sorted(model.show(state) for state in states)
+    return shown[0] if len(shown) == 1 else f"{', '.join(shown[:-1])} or {shown[-1]}"
+
+
 def _only(operation: Operation, possible: Sequence[State], model: Model) -> str:
-    shown = sorted(model.show(state) for state in possible[:SHOWN])
-    options = shown[0] if len(shown) == 1 else f"{', '.join(shown[:-1])} or {shown[-1]}"
+    options = _either(possible[:SHOWN], model)
     if len(possible) > SHOWN:
         return (
             f"{operation.effect.text}, which fits no state that {model.noun} can have here, such as {options}"

@@ -31,6 +31,7 @@ from quorate.jepsen_like.history import (
 from quorate.jepsen_like.json_values import after_gap, too_deep
 
 from .edn import EdnSet, Keyword, read_edn, read_edn_entries
+from .independent import is_independent, split_by_key
 
 _LOG = re.compile(r"INFO\s+jepsen\.util\s+-\s+(\S+)\s+:(\w+)\s+:([\w-]+)\s+(.*)")
 _JSON = re.compile(r'\{\s*["}] | (\[\s*)?\[\s*(\d+|"\w+")\s*,\s*"', re.VERBOSE)
@@ -52,9 +53,19 @@ class _Entry:
     value: Any
 
 
-def parse_history(text: str) -> History:
-    """Return the history in this text, whatever its format. Raises `HistoryError`, which names the line."""
-    text = text.removeprefix("\ufeff")
+def parse_history(text: str, *, independent: bool | None = None) -> History:
+    """Return the history in this text, whatever its format. Raises `HistoryError`, which names the line or the entry.
+
+    If the values are Jepsen's `[key value]`, the entries get these keys. `independent` says whether they are. By default
+    the values decide, and they stay as they are if they can be read both ways (see `independent.py`).
+    """
+    history = _parse(text.removeprefix("\ufeff"))
+    if independent is None:
+        independent = is_independent(history)
+    return split_by_key(history) if independent else history
+
+
+def _parse(text: str) -> History:
     at = after_gap(text)
     if _JSON.match(text, at) or (
         text.startswith("[", at) and _JSON_NAME.match(text, after_gap(text, at + 1))
@@ -97,7 +108,7 @@ def _history(entries: Iterable[_Entry]) -> History:
 
 
 def _note(history: History, entry: _Entry) -> None:
-    """Record what a witness or the nemesis reports. A client cannot complete what it did not invoke."""
+    """Record an entry of the nemesis, or an `info` without an operation. A client cannot complete what it did not invoke."""
     if needs_invocation(entry.process, entry.type):
         raise HistoryError(not_invoked(entry.process, entry.f))
     history.note(

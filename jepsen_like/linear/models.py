@@ -61,6 +61,7 @@ class Effect:
     `repeats`: it may happen any number of times.
     `losable`: the step may return `Refusal.LOST`.
     `resets`: the state that it leads to from any state.
+    `leaves`: the state that it leads to wherever it is possible, if that is always the same.
     `rescued_by`: whether a reset to a given state would help after it was lost. None: nothing helps.
     `concerns`: for an effect on every key, whether it can matter together with an effect of a given name.
     `bounded`: whether it might spare an owner whose fence is unknown.
@@ -78,6 +79,7 @@ class Effect:
     rescued_by: Callable[[Any], bool] | None = None
     concerns: Callable[[Any], bool] | None = None
     bounded: bool = False
+    leaves: State = ABSENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +171,7 @@ def _register_effect(pair: Pair, rules: Rules) -> Effect | None:
             lambda state: becomes if state == was else Refusal.NOW,
             swap,
             eager=was == becomes,
+            leaves=becomes,
         )
     if rules == "jepsen":
         return None
@@ -188,11 +191,14 @@ def _sees(wanted: State, verb: str) -> Effect:
         f"{verb} {show_value(wanted)}",
         eager=True,
         reads=True,
+        leaves=wanted,
     )
 
 
 def _sets(value: State, verb: str) -> Effect:
-    return Effect(("sets", value), lambda state: value, f"{verb} {show_value(value)}", resets=value)
+    return Effect(
+        ("sets", value), lambda state: value, f"{verb} {show_value(value)}", resets=value, leaves=value
+    )
 
 
 # -- keys and values -----------------------------------------------------------------------------------------
@@ -237,6 +243,7 @@ def _gets(wanted: str) -> Effect:
         reads=True,
         losable=True,
         rescued_by=wanted.startswith,
+        leaves=wanted,
     )
 
 
@@ -264,10 +271,12 @@ def _mutex_effect(pair: Pair, rules: Rules) -> Effect | None:
     if pair.invoked.f == "release":
         if pair.outcome == "fail":
             return None
-        return Effect("release", lambda held: False if held else Refusal.NOW, "release", frees=True)
+        return Effect(
+            "release", lambda held: False if held else Refusal.NOW, "release", frees=True, leaves=False
+        )
     if pair.outcome == "fail":
         return None if rules == "jepsen" else _finds_held(lambda held: bool(held))
-    return Effect("acquire", lambda held: Refusal.NOW if held else True, "acquire")
+    return Effect("acquire", lambda held: Refusal.NOW if held else True, "acquire", leaves=True)
 
 
 def _finds_held(is_held: Callable[[Any], bool]) -> Effect:
@@ -324,6 +333,16 @@ UNTOUCHED = Tenure(None, None, -1)
 _SOMEBODY = "held"
 
 
+def held_by(owner: str, fence: int | None) -> State:
+    """Return the state after an operation took or saw this tenure, or `ABSENT` if the fence is unknown."""
+    return ABSENT if fence is None else Tenure(owner, fence, fence)
+
+
+def freed_after(fence: int | None) -> State:
+    """Return the state after the tenure with this fence was given up, or `ABSENT` if the fence is unknown."""
+    return ABSENT if fence is None else Tenure(None, None, fence)
+
+
 def fenced_mutex() -> Model:
     """A mutex with increasing fences. An acquisition is legal only if the mutex is free and its fence is a new highest."""
     functions = frozenset({"acquire", "release"})
@@ -342,6 +361,7 @@ def _fenced_effect(pair: Pair, rules: Rules) -> Effect | None:
         lambda tenure: tenure.taken(_SOMEBODY, fence),
         "acquire" if fence is None else f"acquire with fence {fence}",
         losable=True,
+        leaves=held_by(_SOMEBODY, fence),
     )
 
 
@@ -351,7 +371,7 @@ def _fenced_release(fence: int | None) -> Effect:
         return seen if isinstance(seen, Refusal) else seen.freed()
 
     text = "release" if fence is None else f"release of fence {fence}"
-    return Effect(("release", fence), step, text, frees=True, losable=True)
+    return Effect(("release", fence), step, text, frees=True, losable=True, leaves=freed_after(fence))
 
 
 def _fence(op: Op, *, needed: bool) -> int | None:

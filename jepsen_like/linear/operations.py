@@ -5,15 +5,15 @@ the entry `completed`. Without `completed` it may take effect at any later time,
 that the history allows.
 
 Operations from which nothing follows are left out: reads without a reply, and what certainly did not happen. So are those
-that the model does not support, which are counted. Entries of a process named nemesis are not operations.
+that the model does not support. All of them are counted. Entries of a process named nemesis are not operations.
 """
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from quorate.core import ConfigError
-from quorate.jepsen_like.history import History, Pair
+from quorate.jepsen_like.history import History, Pair, is_nemesis
 
 from .models import ABSENT, Effect, Model, Rules, cas_register, fenced_mutex, key_value, mutex
 from .registry import registry
@@ -33,10 +33,16 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Partitions:
-    """The operations by key, each in the order of invocation, and how many of each unsupported f were passed over."""
+    """The operations by key, each in the order of invocation, and how many of each unsupported f were passed over.
+
+    `unread` counts those of them that returned a value. `without_effect` counts by outcome the supported operations from
+    which nothing follows.
+    """
 
     operations: Mapping[str | None, tuple[Operation, ...]]
     passed_over: Mapping[str, int]
+    unread: Mapping[str, int] = field(default_factory=dict[str, int])
+    without_effect: Mapping[str, int] = field(default_factory=dict[str, int])
 
 
 def find_model(name: str, *, initial: object = ABSENT) -> Model:
@@ -58,26 +64,42 @@ def partition(history: History, model: Model, rules: Rules = "jepsen") -> Partit
     found: dict[str | None, list[Operation]] = {}
     general: list[Operation] = []
     passed_over: Counter[str] = Counter()
+    unread: Counter[str] = Counter()
+    without_effect: Counter[str] = Counter()
     for pair in history.pairs():
-        if _is_nemesis(pair):
+        if is_nemesis(pair.invoked.process):
             continue
         if pair.invoked.f not in model.functions:
             passed_over[pair.invoked.f] += 1
+            if has_reply(pair):
+                unread[pair.invoked.f] += 1
             continue
         effect = model.effect(pair, rules)
         everywhere = pair.invoked.f in model.everywhere
         operations = general if everywhere else found.setdefault(pair.invoked.key, [])
         if effect is None:
+            without_effect[pair.outcome] += 1
             continue
         completed = None if pair.outcome == "info" or pair.completed is None else pair.completed.index
         operations.append(Operation(pair.invoked.index, completed, effect))
     for operations in found.values():
         _add_general(operations, general)
-    return Partitions({key: tuple(operations) for key, operations in found.items()}, passed_over)
+    by_key = {key: tuple(operations) for key, operations in found.items()}
+    return Partitions(by_key, passed_over, unread, without_effect)
 
 
-def _is_nemesis(pair: Pair) -> bool:
-    return isinstance(pair.invoked.process, str) and pair.invoked.process.startswith("nemesis")
+def has_reply(pair: Pair) -> bool:
+    """Whether an operation succeeded, and returned something other than its own argument."""
+    done = pair.completed
+    return done is not None and done.type == "ok" and done.value not in (None, pair.invoked.value)
+
+
+def counted(functions: Mapping[str, int]) -> str:
+    return ", ".join(f"{count:,} {f!r}" for f, count in sorted(functions.items()))
+
+
+def unsupported(model: Model, functions: Mapping[str, int]) -> str:
+    return f"the model {model.name} does not support {counted(functions)}"
 
 
 def _add_general(operations: list[Operation], general: list[Operation]) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 from quorate.jepsen_like.history import Op, Pair
 
-from .models import UNTOUCHED, Effect, Model, Refusal, Rules, State, Tenure, malformed
+from .models import UNTOUCHED, Effect, Model, Refusal, Rules, State, Tenure, freed_after, held_by, malformed
 
 FUNCTIONS = frozenset({"register", "unregister", "whereis", "expire"})
 
@@ -64,6 +64,7 @@ def _register(pair: Pair) -> Effect | None:
         f"register for {owner}" + ("" if fence is None else f" with fence {fence}"),
         eager=True,
         losable=True,
+        leaves=held_by(owner, fence),
     )
 
 
@@ -90,7 +91,12 @@ def _unregister(pair: Pair) -> Effect | None:
         return seen if isinstance(seen, Refusal) else seen.freed()
 
     return Effect(
-        ("unregister", owner, fence), step, f"unregister for {owner}{under}", frees=True, losable=True
+        ("unregister", owner, fence),
+        step,
+        f"unregister for {owner}{under}",
+        frees=True,
+        losable=True,
+        leaves=freed_after(fence),
     )
 
 
@@ -103,6 +109,7 @@ def _owned(owner: str, fence: int | None, verb: str) -> Effect:
         eager=True,
         reads=True,
         losable=True,
+        leaves=held_by(owner, fence),
     )
 
 

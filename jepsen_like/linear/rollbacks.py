@@ -55,4 +55,5 @@ def _beside_copies(operation: Operation) -> Operation:
         after = plain.step(state[0])
         return Refusal.NOW if isinstance(after, Refusal) else (after, state[1])
 
-    return replace(operation, effect=replace(plain, step=step, losable=False, resets=ABSENT, rescued_by=None))
+    effect = replace(plain, step=step, losable=False, resets=ABSENT, rescued_by=None, leaves=ABSENT)
+    return replace(operation, effect=effect)

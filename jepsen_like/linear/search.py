@@ -17,6 +17,7 @@ These rules keep the search small without changing its result:
   effect, only the one that was invoked first.
 - An optional operation is not tried where it changes nothing. A configuration that spent more optional operations than
   an otherwise equal one is not searched.
+- No operation that `resets` follows an optional one that nothing has observed, since it could have come instead.
 - A configuration is given up if an open operation can never be placed any more (`Refusal.LOST`). The same applies to the
   next operation to be invoked that is `losable`.
 
@@ -31,6 +32,7 @@ Kroening, "Faster linearizability checking via P-compositionality", 2015)
 
 from bisect import insort
 from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
 from typing import Any, Literal
 
 from .models import ABSENT, Effect, Refusal
@@ -39,6 +41,7 @@ from .operations import Operation
 _NOW, _LOST = -1, -2  # in a row of moves: the operation is impossible
 _NOTHING = -1  # in a candidate: no open operation is placed
 _NEVER = float("inf")
+_FRONTIER_STATES = 4  # that are remembered
 
 Candidate = tuple[
     int, int, int
@@ -46,6 +49,20 @@ Candidate = tuple[
 Frame = tuple[
     list[int], int, list[Candidate]
 ]  # the open operations, the number of invoked ones, the candidates still to try
+
+
+@dataclass(frozen=True, slots=True)
+class Frontier:
+    """How far a search has come, as entries of completions.
+
+    An order was found for all that completed before `earliest`. It leaves the object in one of `states`, or in others if
+    there are many. No order that was tried can get past `latest`. So if the search fails, the first completion that fits
+    no order lies between the two. They differ only if an operation was found lost before its turn.
+    """
+
+    earliest: int
+    latest: int
+    states: tuple[Hashable, ...]
 
 
 class Search:
@@ -65,6 +82,16 @@ class Search:
         self._set_up_optional([operation for operation in operations if operation.completed is None])
         self._known: dict[tuple[tuple[int, ...], int], tuple[int, ...]] = {}
         self._stack: list[Frame] = [([], 0, [(_NOTHING, 0, 0)])]
+        self._deepest = 0  # the latest operation that was the first open one of a configuration
+        self._deepest_states: list[int] = []
+        self._last_lost = 0  # the latest operation for which a configuration was given up
+
+    @property
+    def frontier(self) -> Frontier:
+        """Only a search with a completed operation has one."""
+        states = tuple(self._values[state] for state in self._deepest_states)
+        latest = max(self._deepest, self._last_lost)
+        return Frontier(self._completed[self._deepest], self._completed[latest], states)
 
     # -- what is known beforehand --------------------------------------------------------------------------
 
@@ -101,6 +128,9 @@ class Search:
             count = 0 if self._effects[kind].repeats else len(invoked)
             self._optional.append((kind, sorted(invoked), bits, ((1 << count) - 1) << bits))
             bits += count
+        self._optional_without_resets = [
+            one for one in self._optional if self._effects[one[0]].resets is ABSENT
+        ]
 
     def _class_of(self, effect: Effect, *, alone: bool = False) -> int:
         """Return the class of an effect: that of all effects with its name or, with `alone`, a class of its own."""
@@ -143,6 +173,14 @@ class Search:
             known[key] = (*(other for other in seen if other | spent != other), spent)
             self.states += 1
             stack.append(frame)
+            if frame[0][0] >= self._deepest:
+                self._reach(frame[0][0], state)
+
+    def _reach(self, first_open: int, state: int) -> None:
+        if first_open > self._deepest:
+            self._deepest, self._deepest_states = first_open, [state]
+        elif len(self._deepest_states) < _FRONTIER_STATES and state not in self._deepest_states:
+            self._deepest_states.append(state)
 
     def _forget(self) -> None:
         self._known = {}
@@ -155,6 +193,7 @@ class Search:
         opened: list[int] = []
         candidates: list[Candidate] = []
         lost: list[int] = []
+        invoked_before = invoked
         for i in before:
             if i == placed:
                 continue
@@ -188,13 +227,20 @@ class Search:
             after = row.get(kinds[i])
             if (self._move(state, kinds[i]) if after is None else after) == _LOST:
                 lost.append(i)
-        if lost and not all(self._may_be_rescued(i, opened, invoked) for i in lost):
-            return None
-        return opened, invoked, self._candidates(candidates, lost, opened, state, spent, limit)
+        for i in sorted(lost) if lost else ():
+            if not self._may_be_rescued(i, opened, invoked):
+                self._last_lost = max(self._last_lost, i)
+                return None
+        optional = self._optional
+        if placed == _NOTHING and invoked == invoked_before and len(opened) == len(before):  # unobserved
+            optional = self._optional_without_resets
+            candidates = [one for one in candidates if effects[kinds[one[0]]].resets is ABSENT]
+        return opened, invoked, self._candidates(candidates, optional, lost, opened, state, spent, limit)
 
     def _candidates(
         self,
         found: list[Candidate],
+        optional: list[tuple[int, list[int], int, int]],
         lost: list[int],
         opened: list[int],
         state: int,
@@ -213,7 +259,7 @@ class Search:
             if lost:
                 self._prefer(found, kinds[lost[0]])
         rare: list[Candidate] = []
-        for kind, places, offset, mask in self._optional:
+        for kind, places, offset, mask in optional:
             if places[0] >= limit:
                 break
             after = row.get(kind)

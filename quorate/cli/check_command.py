@@ -14,6 +14,20 @@ if TYPE_CHECKING:  # only the commands that need the checkers load them
 
 _MODELS = "cas-register, kv, mutex, fenced-mutex or registry"
 
+IndependentOption = Annotated[
+    bool | None,
+    typer.Option(
+        help="Whether each value is Jepsen's pair of a key and a value. Default: as the reads show.",
+        show_default=False,
+    ),
+]
+IgnoreOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="An f that the model does not know, and that neither reads nor writes. Repeatable.", metavar="F"
+    ),
+]
+
 
 def check(
     file: Annotated[
@@ -26,7 +40,8 @@ def check(
     rules: Annotated[
         str,
         typer.Option(
-            help="jepsen: failed operations had no effect. porcupine: a failed cas has read an unexpected value.",
+            help="jepsen: failed operations had no effect, and a read of null is always accepted. porcupine: a failed cas "
+            "has read an unexpected value, and a read of null has found the register empty.",
             metavar="RULES",
         ),
     ] = "jepsen",
@@ -44,15 +59,18 @@ def check(
         int | None, typer.Option(help="Stop when this number of states is in memory.", min=1, metavar="N")
     ] = None,
     json: JsonOption = False,
+    independent: IndependentOption = None,
+    ignore: IgnoreOption = None,
 ) -> None:
     """Check whether a history is linearizable. Exit codes: 0 valid, 1 invalid, 2 unknown, 254 no verdict.
 
-    For an invalid history, print the smallest window of operations that no order can explain.
+    For an invalid history, print the smallest window of operations that no order can explain. Always print how many
+    operations were ignored, and why.
     """
     from quorate.jepsen_like.linear import (
         MAX_STATES,
         MAX_STEPS,
-        check_linearizable,
+        check_strictly,
         find_model,
         parse_history,
     )
@@ -64,11 +82,13 @@ def check(
     found = find_model(model, **_initial(model, initial))
 
     def checked(text: str) -> "tuple[History, LinearResult]":
-        history = parse_history(text)
-        return history, check_linearizable(
+        history = parse_history(text, independent=independent)
+        return history, check_strictly(
             history,
             found,
             rules=cast("Rules", rules),
+            independent=independent,
+            ignore=ignore or (),
             max_steps=max_steps or MAX_STEPS,
             max_states=max_states or MAX_STATES,
         )

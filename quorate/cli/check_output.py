@@ -24,6 +24,7 @@ def document(file: Path, model: str, rules: str, result: LinearResult) -> dict[s
         "rules": rules,
         **verdict,
         "windows": [asdict(window) for window in result.windows],
+        "ignored": [asdict(one) for one in result.ignored],
         "steps": result.steps,
         "states": result.states,
     }
@@ -36,6 +37,10 @@ def print_result(file: Path, rules: str, history: History, result: LinearResult)
         out.print(printable(f"{verdict.summary}, rules {rules}"))
     for problem in verdict.problems[len(result.windows) :]:  # those with a window are printed below
         out.print(printable(problem))
+    if total := sum(one.count for one in result.ignored):
+        out.print(f"ignored {total:,} operation{'s' * (total != 1)}:")
+    for one in result.ignored:
+        out.print(printable(f"  {one.count:>{len(f'{total:,}')},} {one.why}"))
     for window in result.windows:
         out.print()
         key = "" if window.key is None else f"{window.key}: "

@@ -139,6 +139,7 @@ def test_json_is_one_document(bad: str, capsys: pytest.CaptureFixture[str]) -> N
         "checked": 3,
         "summary": f"entry 5: {why} (3 answered operations, model cas-register)",
         "problems": [f"entry 5: {why}"],
+        "ignored": [],
         "windows": [{"key": None, "indices": [0, 3, 4, 5], "culprit": 5, "why": why}],
     }
 
@@ -254,7 +255,7 @@ def test_a_defect_is_no_verdict_either(
     def broken(*_: object, **__: object) -> None:
         raise ZeroDivisionError("a defect")
 
-    monkeypatch.setattr("quorate.jepsen_like.linear.check_linearizable", broken)
+    monkeypatch.setattr("quorate.jepsen_like.linear.check_strictly", broken)
     assert check(good, "--model", "kv") == DEFECT
     assert "ZeroDivisionError: a defect" in capsys.readouterr().err
 

@@ -45,10 +45,17 @@ def test_a_hard_key_does_not_keep_an_easy_one_from_being_found_wrong() -> None:
     history = History()
     hard(history, "hard", 16)
     at_once(history, "easy", ("get", None, "never"))
-    found = check_linearizable(history, "kv", max_steps=20_000)
+    found = check_linearizable(history, "kv", max_steps=20_000, explain_steps=0)
     assert found.verdict.outcome == "invalid"
     assert [window.key for window in found.windows] == ["easy"]
-    assert found.verdict.problems[0] == 'easy: entry 41: get "never", but the key can only be "" here'
+    assert found.verdict.problems[0].startswith('easy: entry 41: get "never"')
+
+
+def test_a_hard_key_is_refuted_by_what_follows_its_last_put() -> None:
+    history = History()
+    hard(history, "hard", 16)
+    found = check_linearizable(history, "kv", max_steps=4_000)
+    assert found.verdict.outcome == "invalid" and found.windows[0].culprit == len(history) - 1
 
 
 def test_memory_is_shared_by_the_keys() -> None:

@@ -61,7 +61,8 @@ def test_mutants_are_judged_as_every_order_judges_them(kind: str, rules: Rules, 
     if expected or not is_lenient(kind, entries):
         assert (found.verdict.outcome != "invalid") == expected, (entries, found)
     assert bool(found.windows) == (found.verdict.outcome == "invalid")
-    assert found.verdict.outcome != "unknown" or not found.verdict.checked
+    if found.verdict.outcome == "unknown" and found.verdict.checked:
+        assert all(problem.startswith("no read was checked") for problem in found.verdict.problems)
 
 
 def test_a_way_that_spends_fewer_unknown_operations_is_tried_after_one_that_spent_more() -> None:

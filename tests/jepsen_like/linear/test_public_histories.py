@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.linear import LinearResult, check_linearizable, parse_history
+from quorate.jepsen_like.linear import LinearResult, check_strictly, find_model, parse_history
 
 ROOT = Path(__file__).parents[3]
 
@@ -42,7 +42,7 @@ def test_knossos_registers_are_judged_as_their_directory_says(expected: str) -> 
     for path in files:
         history = parse_history(path.read_text())
         initial = None if path.name.startswith("rethink") else 0
-        result = check_linearizable(history, "cas-register", initial=initial)
+        result = check_strictly(history, find_model("cas-register", initial=initial))
         wanted = "invalid" if expected == "bad" else "unknown" if says_nothing(history) else "valid"
         if result.verdict.outcome != wanted or bool(result.windows) != (expected == "bad"):
             wrong.append((path.name, result))
@@ -51,7 +51,7 @@ def test_knossos_registers_are_judged_as_their_directory_says(expected: str) -> 
 
 def test_the_mutex_of_knossos_is_held_twice() -> None:
     path = checkout("knossos", "data") / "data" / "mutex" / "bad" / "etcd.edn"
-    result = check_linearizable(parse_history(path.read_text()), "mutex")
+    result = check_strictly(parse_history(path.read_text()), find_model("mutex"))
     assert result.verdict.outcome == "invalid" and result.windows
 
 
@@ -63,7 +63,9 @@ def test_porcupine_etcd_logs_are_judged_as_its_tests_say() -> None:
     wrong: list[tuple[str, LinearResult]] = []
     for number, right in expected.items():
         path = place / "test_data" / "jepsen" / f"etcd_{int(number):03}.log"
-        result = check_linearizable(parse_history(path.read_text()), "cas-register", rules="porcupine")
+        result = check_strictly(
+            parse_history(path.read_text()), find_model("cas-register"), rules="porcupine"
+        )
         if result.verdict.outcome != ("valid" if right == "true" else "invalid"):
             wrong.append((path.name, result))
     assert not wrong, named(wrong)
@@ -74,7 +76,7 @@ def test_porcupine_keys_and_values_are_judged_as_their_names_say() -> None:
     assert len(files) == 6
     wrong: list[tuple[str, LinearResult]] = []
     for path in files:
-        result = check_linearizable(parse_history(path.read_text()), "kv", rules="porcupine")
+        result = check_strictly(parse_history(path.read_text()), find_model("kv"), rules="porcupine")
         if result.verdict.outcome != ("valid" if "-ok" in path.name else "invalid"):
             wrong.append((path.name, result))
     assert not wrong, named(wrong)
