@@ -222,6 +222,8 @@ class SessionKeeper:
             log.debug("no session yet: %s", error)
             return
         assert outcome.opened is not None
+        if self._last_session != NO_SESSION:
+            reachable("session: a node opens a session in place of its last one")
         if self._identity.record is not None:  # before anything belongs to the session
             await self._identity.record.write(outcome.opened.id)
         now = self._clock.monotonic()

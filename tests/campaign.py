@@ -47,6 +47,7 @@ def all_rows() -> dict[str, RunSpec]:
     return rows | {
         "pysyncobj": RunSpec("registry", store="pysyncobj"),
         "watchdog": RunSpec("singletons", members=2, watchdog=True),
+        **{f"{name}-local": RunSpec(name, preset="local") for name in ("registry", "singletons", "durable")},
         "crowd": RunSpec("crowd", nodes=3),
     }
 

@@ -8,6 +8,7 @@ effects, and others combine many. (Groce et al., "Swarm Testing", ISSTA 2012; th
 
 A plan may also have a few faults that are aimed: they wait until a node is in the middle of a recovery (`Moment`), which
 faults at random times hardly ever hit. They come on top of the others, and have their own subset of the kinds.
+It may also have one scene (`scenes.py`).
 
 A plan is made before the run and does not depend on it. Faults begin when the cluster has had a moment to form, and the
 last part of the time has none. A plan corrupts at most a minority of the disks, because the cluster could not recover
@@ -23,6 +24,7 @@ from quorate.jepsen_like.simulation import Stream
 
 from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
+from .scenes import SCENES, Step
 
 MOST_FAULTS = 300
 """The largest number of faults in a plan."""
@@ -43,20 +45,8 @@ SUDDEN = (
     *("restart-drain", "disk-stall", "database-cut", "database-restart", "database-failover"),
 )
 """The kinds that can be aimed, because they have their effect immediately."""
-ELECTED = "raft: a node begins to lead"
-_CATCHING_UP = ("raft: a follower installs a snapshot", "storage: a saved snapshot replaces the log")
-_STARTING = ("storage: a node continues its log after a restart", ELECTED, *_CATCHING_UP)
-BRIEF = {
-    "partition": (ELECTED, *_CATCHING_UP),
-    "kill": _STARTING,
-    "crash": _STARTING,
-    "rot": ("storage: a log is being set aside", *_CATCHING_UP),
-    "directory": ("raft: a change of voters begins", *_CATCHING_UP),
-    "voter": ("raft: a change of voters begins",),
-    "restart": ("raft: a leader begins to hand over", "raft: a change of voters begins"),
-    DATABASE: ("sql: a node begins an era", "sql: a node opens an era"),
-}
-"""By group of faults: marks that follow them, and begin a state that lasts for only a millisecond or so."""
+SCENE_CHANCE = 0.75
+"""That a plan with aimed faults has one of `SCENES`, too."""
 
 
 def minority(count: int) -> int:
@@ -154,7 +144,35 @@ def plan(
             faults += (
                 replace(fault, amount=amount, moment=replace(moment, within_s=within_s, delay_s=delay_s)),
             )
+    scenes = [scene for scene in SCENES if all(step.kind in usable for step in scene)]
+    if aimed and scenes and rng.chance(SCENE_CHANCE * min(1.0, len(scenes) / 3.0)):
+        faults += stage(rng, rng.choice(scenes), tuple(nodes), timing, begin_s, end_s)
     return tuple(sorted(faults, key=lambda fault: fault.at_s))
+
+
+def stage(
+    rng: Stream, scene: Sequence[Step], nodes: tuple[str, ...], timing: Timing, begin_s: float, end_s: float
+) -> Plan:
+    """Return the faults of a scene, at a random time. Returns none if they need more time than there is."""
+    lifetime_s = timing.session_ttl_s
+    latest_s = end_s - lifetime_s * sum(step.at + step.lasts for step in scene) - SHORTEST_S
+    if latest_s < begin_s:
+        return ()
+    at_s = rng.uniform(begin_s, latest_s)
+    faults: list[Fault] = []
+    for step in scene:
+        kind = SIM_KINDS[step.kind]
+        fault = draw_fault(rng, kind, nodes, timing, at_s + step.at * lifetime_s, step.lasts * lifetime_s)
+        if step.amount is not None:
+            fault = replace(fault, amount=step.amount)
+        if step.peer:
+            fault = replace(fault, nodes=faults[0].nodes[:1])
+        if step.mark:
+            delay_s = round(rng.uniform(0.0, step.delay_s), 5)
+            within_s = round(end_s - fault.until_s - delay_s, 3)
+            fault = replace(fault, moment=Moment(within_s, step.mark, delay_s=delay_s, peer=step.peer))
+        faults.append(fault)
+    return tuple(faults)
 
 
 class _Draft(NamedTuple):
@@ -175,12 +193,8 @@ def _at_recoveries(rng: Stream, usable: Sequence[str], faults: Plan, lifetime_s:
     kinds = _subset(rng, kinds)
     for _ in range(rng.choice(AIMED)):
         cause = rng.choice(causes)
-        brief = BRIEF.get(SIM_KINDS[cause.kind].group)
-        if brief and rng.chance(0.4):
-            at_s, moment = cause.at_s, Moment(0.0, rng.choice(brief))
-        else:
-            at_s = cause.at_s if rng.chance(0.5) else cause.until_s
-            moment = Moment(0.0, new=rng.chance(0.7), nth=int(_skewed(rng, 1.0, 12.0)), peer=rng.chance(0.2))
+        at_s = cause.at_s if rng.chance(0.5) else cause.until_s
+        moment = Moment(0.0, new=rng.chance(0.7), nth=int(_skewed(rng, 1.0, 12.0)), peer=rng.chance(0.2))
         at_s = max(0.001, at_s - 0.001)  # it waits before the cause strikes, or ends
         yield _Draft(rng.choice(kinds), at_s, _skewed(rng, SHORTEST_S, lifetime_s), moment)
 

@@ -25,7 +25,7 @@ from quorate.presets import Preset, times_of
 RATE = 10.0
 TIME_S = 20.0
 AFTER_S = 4.0  # how long clients go on after the heal
-SNAPSHOTS = (4_000, 64_000, 16 << 20)
+SNAPSHOTS = (1_000, 4_000, 64_000, 16 << 20)
 SQL_SNAPSHOTS = (1_000, 4_000, 32_000)  # so that nearly every run compacts its log
 NEED_KEEPERS = (
     "disk",

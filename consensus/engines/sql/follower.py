@@ -60,7 +60,6 @@ class Follower:
         mark, batch = batch_of(commands, floor)
         n = await self._add(mark, batch)
         if n is None:
-            reachable("sql: a write of an earlier era is refused")
             raise DatabaseProblem(NEW_ERA)
         if n != copy.n + 1:
             return False
@@ -108,6 +107,8 @@ class Follower:
             self._in_doubt |= problem.in_doubt
             raise
         self._in_doubt = False
+        if n is None:
+            reachable("sql: a write of an earlier era is refused")
         return n
 
     def _require_cluster(self, cluster: bytes, view: View) -> None:

@@ -7,13 +7,13 @@ from typing import ClassVar
 from quorate.consensus import StoreError
 from quorate.consensus.storage.set_aside import next_folder
 from quorate.jepsen_like.nemesis.fault import Moment
-from quorate.jepsen_like.nemesis.planning import ELECTED
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.simulation.disk import SimDisk
 
 from .context import Inapplicable
 from .injector import LOOK_S, FaultInjector
 
+ELECTED = "raft: a node begins to lead"
 DRAIN_S = 5.0
 """The deadline of a drain."""
 

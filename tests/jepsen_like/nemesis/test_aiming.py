@@ -1,0 +1,129 @@
+"""Faults that wait for a mark: as data, in random plans, and on a simulated cluster."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from quorate import reachable
+from quorate.jepsen_like.marks import all_marks
+from quorate.jepsen_like.nemesis import (
+    KINDS,
+    Fault,
+    Moment,
+    Nemesis,
+    PlanError,
+    dump_plan,
+    parse_plan,
+    shrink,
+)
+from quorate.jepsen_like.nemesis.injectors.processes import ELECTED
+from quorate.jepsen_like.nemesis.scenes import SCENES
+from quorate.jepsen_like.runs.runner import RunSpec, run
+from quorate.jepsen_like.simulation import SimEvent, Simulation
+
+from .test_nemesis import on_a_cluster
+
+AIMED = Fault(0.0, "kill-one", 0.1, ("n1",), moment=Moment(1.0, "shop", new=True, nth=2, delay_s=0.003))
+
+
+def test_a_moment_is_saved_described_and_kept_by_shrinking() -> None:
+    assert parse_plan(dump_plan([AIMED])) == (AIMED,)
+    assert AIMED.describe() == (
+        "n1 killed; 3 ms after a node reaches new mark 2 of 'shop' within 1 s, preferring that node"
+    )
+    (left,) = shrink([Fault(0.0, "kill-all", 1.0), AIMED], lambda plan: any(one.moment for one in plan))
+    assert left.moment == AIMED.moment
+
+
+@pytest.mark.parametrize(
+    "moment",
+    [
+        "3",
+        "{}",
+        '{"within_s": "1"}',
+        '{"within_s": NaN}',
+        '{"within_s": 1, "nth": 0}',
+        '{"within_s": 1, "mark": 1}',
+        '{"within_s": 1, "when": 1}',
+    ],
+)
+def test_an_invalid_moment_is_refused(moment: str) -> None:
+    with pytest.raises(PlanError, match="a moment"):
+        parse_plan(f'[{{"at_s": 1, "kind": "kill-all", "for_s": 1, "moment": {moment}}}]')
+
+
+def test_each_plan_leaves_kinds_out_and_most_aim_faults_within_their_time() -> None:
+    plans = [RunSpec(nodes=6, spares=2, seed=seed).random_faults() for seed in range(200)]
+    used = Counter(kind for plan in plans for kind in {fault.kind for fault in plan})
+    assert set(used) == set(KINDS)
+    assert max(used.values()) < 100, "no kind is in most of the plans"
+    assert sum(any(fault.moment for fault in plan) for plan in plans) > 150
+    assert all(fault.until_s < 15.003 for plan in plans for fault in plan)
+
+
+def test_aimed_faults_are_of_the_kinds_that_were_asked_for() -> None:
+    plans = [RunSpec(seed=seed, faults="pause").random_faults(moments=["shop: sold"]) for seed in range(30)]
+    assert {KINDS[fault.kind].group for plan in plans for fault in plan} == {"pause"}
+    assert {fault.moment.mark for plan in plans for fault in plan if fault.moment} == {"", "shop: sold"}
+
+
+def test_scenes_wait_for_marks_that_exist() -> None:
+    assert {ELECTED, *(step.mark for scene in SCENES for step in scene if step.mark)} <= set(all_marks())
+
+
+async def sell() -> None:
+    reachable("shop: sold")
+
+
+async def refund() -> None:
+    reachable("shop: refunded")
+
+
+@pytest.mark.parametrize(("peer", "hit"), [(False, "n3"), (True, "n1")])
+def test_a_fault_strikes_after_its_mark_and_counts_each_name_once(peer: bool, hit: str) -> None:
+    async def body(sim: Simulation) -> None:
+        killed: list[SimEvent] = []
+        sim.on_event(lambda event: killed.append(event) if event.kind == "killed" else None)
+        assert AIMED.moment is not None
+        late = replace(AIMED, at_s=0.5, moment=Moment(0.2, "shop", new=True))
+        nemesis = Nemesis(sim, [replace(AIMED, moment=replace(AIMED.moment, peer=peer)), late])
+        running = asyncio.create_task(nemesis.run())
+        for name, work in (("n2", sell), ("n2", sell), ("n3", refund)):
+            await sim.run_for(0.1)
+            await sim.start(name, work())
+        reached_s = sim.now
+        await sim.run_for(0.3)
+        await sim.start("n2", sell())  # it is no longer new
+        await running
+        assert [(event.node, event.at_s) for event in killed] == [(hit, pytest.approx(reached_s + 0.003))]
+        (record,) = nemesis.records
+        assert record.detail.endswith("3 ms after n3 reached 'shop: refunded'")
+        assert [(one.fault, one.why) for one in nemesis.skipped] == [(late, "its moment did not come")]
+
+    on_a_cluster(body, nodes=3)
+
+
+def test_a_run_counts_its_marks_and_replays_a_fault_that_is_aimed_at_one() -> None:
+    plan = (
+        Fault(0.5, "kill-leader", 0.3, ("n1",)),
+        Fault(0.4, "crash-one", 0.1, ("n1",), moment=Moment(2.0, ELECTED)),
+    )
+    spec = RunSpec("register", nodes=3, time_s=3.0, plan=plan)
+    record = run(spec)
+    assert record.marks[ELECTED] >= 2 and not record.goals
+    assert ELECTED in record.faults[1].detail
+    again = run(RunSpec.parse(spec.dump()))
+    assert (again.trace_hash, again.marks) == (record.trace_hash, record.marks)
+
+
+def test_a_drain_cancels_the_work_on_the_node_before_it_closes() -> None:
+    async def body(sim: Simulation) -> None:
+        events: list[str] = []
+        sim.on_event(lambda event: events.append(f"{event.kind} {event.node}"))
+        await Nemesis(sim, [Fault(0.0, "restart-rolling", 2.0, ("n2", "n1"))]).run()
+        steps = ("closing", "stopped", "started", "ready")
+        assert events == [f"{step} {name}" for name in ("n2", "n1") for step in steps]
+
+    on_a_cluster(body, nodes=3)
