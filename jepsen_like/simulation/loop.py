@@ -499,17 +499,14 @@ class SimLoop(asyncio.BaseEventLoop):
         """
         tasks = [task for task, _ in self.suspended()]
         gc.collect(0)
-        tasks += filter(
-            _has_not_begun, asyncio.all_tasks(self)
-        )  # processes make their tasks without the loop
+        # The library's processes make their tasks without `create_task`.
+        tasks += filter(_has_not_begun, asyncio.all_tasks(self))
         level = logging.root.manager.disable
         logging.disable(logging.CRITICAL)
         self.set_exception_handler(lambda _, context: None)
         try:
-            with warnings.catch_warnings():
-                warnings.filterwarnings(
-                    "ignore", "coroutine .* was never awaited"
-                )  # there was no time for it
+            with warnings.catch_warnings():  # a closed task may have been about to await a coroutine
+                warnings.filterwarnings("ignore", "coroutine .* was never awaited")
                 for task in tasks:
                     _close(task)
         finally:
