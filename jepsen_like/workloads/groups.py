@@ -39,6 +39,7 @@ GROUPS = tuple(f"group/{number}" for number in range(3))
 NAMES = tuple(f"name/{number}" for number in range(4))
 SETTLE_S = 10.0  # after the heal, for all nodes to agree
 
+MERGE_S = 0.5  # so that a winner sometimes ends, or is cut off, in the middle of a merge
 ARRIVE_S = 1.0  # for the last messages
 LAST = 10**9  # the number of the messages that are published after the heal
 
@@ -74,9 +75,11 @@ class Collector(GenServer):
             )
 
 
-async def merge(loser: Ref[Collector], winner: Ref[Collector]) -> None:
+async def merge(context: RunContext, loser: Ref[Collector], winner: Ref[Collector]) -> None:
     """Give the loser's items to the winner."""
-    await winner.call(Collector.add, await loser.call(Collector.read))
+    items = await loser.call(Collector.read)
+    await context.sleep(MERGE_S)
+    await winner.call(Collector.add, items)
 
 
 def higher_metadata(name: object, a: Entry, b: Entry) -> Entry:
@@ -103,6 +106,7 @@ class GroupsWorkload(Workload):
     name = "groups"
     doc = "groups, publications and available names, whose conflicts are merged"
     leaves = "nothing"
+    moments = ("names: an available name is lost in a conflict",)
 
     def __init__(self) -> None:
         self._seats: dict[str, _Seat] = {}
@@ -187,7 +191,7 @@ class GroupsWorkload(Workload):
                 metadata=metadata,
                 on_lost=lost,
                 resolve_conflict=higher_metadata if name in NAMES[::2] else None,
-                merge=merge,
+                merge=partial(merge, context),
             )
         except (NameTaken, NotLocal) as error:
             seat.node.exit(collector.pid, "not needed")

@@ -2,17 +2,17 @@
 
 A notebook keeps its ids only in memory. It sometimes fails to take over, and may take some time to reconcile. Nodes are
 cut off and paused, but their processes do not die. So after all moves, lost sessions and failed starts, each
-acknowledged id must be in its notebook exactly once at the end. A simulated run ends with an `Absence`.
+acknowledged id must be in its notebook exactly once at the end. A simulated run ends with a few `Episodes`.
 """
 
 from typing import Any, ClassVar
 
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict
-from quorate.registry import Parked
+from quorate.registry import Parked, factory
 
-from .absence import Absence, check_absence
 from .context import RunContext
+from .episodes import Cues, Diary, Episodes, check_episodes
 from .singletons import KEYS, PADDING, Ledger, SingletonsWorkload
 
 FAILURES = 0.1  # the share of starts that fail
@@ -59,14 +59,17 @@ class MemoryWorkload(SingletonsWorkload):
 
     def __init__(self) -> None:
         super().__init__()
-        self.exports = (*self.exports, *Absence.exports)
+        self._cues = Cues()
+        self.exports = (*self.exports, factory(Diary, self._cues))
 
     async def settle(self, context: RunContext) -> None:
         await context.sleep(SETTLE_S)
         await super().settle(context)
         if not context.real:
-            await Absence(context).play()
+            episodes = Episodes(context, self._cues)
+            for episode in episodes.chosen():
+                await episodes.play(episode)
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         verdicts, windows = super().check(context)
-        return [*verdicts, *check_absence(context.history)], windows
+        return [*verdicts, *check_episodes(context.history)], windows

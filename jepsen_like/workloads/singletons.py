@@ -292,6 +292,7 @@ class HandoffWorkload(SingletonsWorkload):
     ledger: ClassVar[type[Ledger]] = LargeLedger
     keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
     moves = 0.2
+    moments: ClassVar[tuple[str, ...]] = ("routing: a message is forwarded after a move",)
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         verdicts, windows = super().check(context)

@@ -15,6 +15,7 @@ from quorate.registry import StaleFence, StateStore
 from quorate.registry.records.keys import encode_name
 from quorate.registry.states.port import Changes, Fence, StateWrite, stale
 
+from .base import PlannedOp
 from .context import RunContext
 from .keyed import KeyedLedger, KeyedWorkload
 from .singletons import Ledger
@@ -25,6 +26,7 @@ FORGETFUL = "ledger/8"  # the singleton whose writes the database loses
 WAY_S, SLOW_S, LATE_S = 0.002, 1.5, 6.0  # at most
 TROUBLE = 0.015  # the chance of each fault, for each request
 LOSS = 0.1
+COPY_S = 5.0  # for an empty replica to be filled
 
 
 class Database:
@@ -131,7 +133,7 @@ class StoresWorkload(KeyedWorkload):
     async def begin(self, context: RunContext) -> None:
         sim = context.sim
         states: str | StateStore = "voters"
-        if sim.has_database or context.seed % 2:
+        if sim.has_database or context.stream.chance(0.4):
             states = self._database = context.stream.choice([Database, FullDatabase])(context)
         for name in sim.names:
             sim.configure(name, states=states)
@@ -143,4 +145,24 @@ class StoresWorkload(KeyedWorkload):
     async def settle(self, context: RunContext) -> None:
         if self._database is not None:
             self._database.troubled = False
+        else:
+            await self._replace_a_disk(context)
         await super().settle(context)
+
+    async def _replace_a_disk(self, context: RunContext) -> None:
+        """Have a voter copy its replica from the others. All ledgers move there, so that they are loaded from the copy."""
+        sim = context.sim
+        await context.sleep(COPY_S)
+        if len(sim.voters()) < 3 or not all(map(sim.ready, sim.names)):
+            return
+        name = context.stream.choice(sim.voters())
+        sim.kill(name)
+        sim.replace_disk(name)
+        sim.restart(name)
+        await sim.up(name)
+        await context.sleep(COPY_S)
+        for key in self._kinds:
+            await context.on(
+                name, self._perform, context.new_process(), PlannedOp(0.0, 0, "move", key, name).as_json()
+            )
+        await context.sleep(1.0)

@@ -1,15 +1,19 @@
-"""The operated and the stores workload, and the absence at the end of the memory workload: what they reach, and what they find."""
+"""The operated and the stores workload, and the episodes at the end of the memory workload: what they reach, and what they find."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import pytest
 
+from quorate import factory
+from quorate.consensus import Timing
+from quorate.core.goals import watching
+from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.runs.runner import RunSpec, run
-from quorate.jepsen_like.workloads import PlannedOp
-from quorate.jepsen_like.workloads.absence import ENDINGS, EXPIRED, MERGED, REFUSED, check_absence
+from quorate.jepsen_like.workloads import PlannedOp, SimContext
+from quorate.jepsen_like.workloads.episodes import Cues, Diary, Episodes, check_episodes
 from quorate.jepsen_like.workloads.operated import DRAFTS, SLOW, check_chores, check_drafts
 from quorate.jepsen_like.workloads.stores import Database
 from quorate.registry.states.port import Changes, Fence
@@ -65,14 +69,15 @@ def test_runs_that_overlap_and_a_sixth_attempt_are_invalid() -> None:
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"words": ["later"]}, {"ending": EXPIRED}, {"parked": 1}, {"regained": False}], ids=str
+    "wrong", [{"words": []}, {"words": ["first"] * 2}, {"broken": ["it moves"]}], ids=str
 )
-def test_an_absence_with_another_end_is_invalid(wrong: dict[str, Any]) -> None:
-    right = {"ending": MERGED, "words": ["later", "left"], "parked": 0, "regained": True}
-    assert [one.outcome for one in check_absence(noted("absence", right))] == ["valid"]
-    assert [one.outcome for one in check_absence(noted("absence", right | wrong))] == ["invalid"]
+def test_an_episode_with_another_end_is_invalid(wrong: dict[str, Any]) -> None:
+    right = {"words": ["first"], "expected": ["first"], "broken": []}
+    assert [one.outcome for one in check_episodes(noted("episode", right))] == ["valid"]
+    assert [one.outcome for one in check_episodes(noted("episode", right | wrong))] == ["invalid"]
 
 
+@pytest.mark.long
 def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
     calls = [
         PlannedOp(0.1, client, "act", key, {"id": client + 1})
@@ -87,17 +92,34 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("ending", "mark"),
+    ("episode", "mark"),
     [
-        (MERGED, "custody: a parked state is merged"),
-        (REFUSED, "custody: the owner has refused a parked state"),
-        (EXPIRED, "custody: a missing state has expired"),
+        ("merged", "names: a lost name is regained"),
+        ("refused", "custody: the owner has refused a parked state"),
+        ("expired", "custody: a missing state has expired"),
+        ("unused", "custody: an unused owner begins again with a parked state"),
+        ("contained", "custody: an offered state contains one that the owner has"),
+        ("diskless", "custody: a node without a disk saves a parked state before it stops"),
+        ("doubted", "singletons: a move in doubt has not happened, and the owner has a new fence"),
+        ("busy", "singletons: a message or a job outlasts a hand-over"),
+        ("unanswered", "routing: a route gives up a flush without a reply"),
+        ("unlinked", "singletons: a move goes through the store"),
     ],
 )
-def test_an_absence_ends_as_its_seed_says(ending: str, mark: str) -> None:
-    record = run(RunSpec("memory", nodes=3, seed=ENDINGS.index(ending), faults="none", time_s=1.0))
-    require_valid(record)
-    assert mark in record.marks
+def test_an_episode_reaches_its_branch(episode: str, mark: str) -> None:
+    store = "sql" if episode in ("diskless", "unlinked") else "raft"
+    cues, marks, history = Cues(), set[str](), History()
+
+    async def main() -> None:
+        timing, exports = Timing(request_s=0.4), [factory(Diary, cues)]
+        async with Simulation(nodes=3, store=store, timing=timing, exports=exports) as sim:
+            episodes = Episodes(SimContext(sim, 0, history), cues)
+            await episodes.play(getattr(episodes, episode))
+
+    with watching(lambda name, _: marks.add(name)):
+        simulate(main)
+    assert [one.problems for one in check_episodes(history)] == [()]
+    assert mark in marks
 
 
 @pytest.mark.long

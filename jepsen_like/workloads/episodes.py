@@ -1,0 +1,328 @@
+"""Episodes: recoveries that take longer than any fault of a plan, or need several faults in one order.
+
+A simulated memory workload ends with a few of them, which the seed chooses. In each, a diary has a word that is only in its
+memory. What must hold: in the end the diary has each of its words once, unless the episode is one that sets the word aside, and
+nothing stays parked. Each episode also has promises of its own.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from quorate.jepsen_like.history import History
+from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.registry import Name, Parked, Singleton, idempotent
+from quorate.registry.custody.histories import EXPIRY_S
+from quorate.registry.custody.machine import AWAY_S
+from quorate.registry.shards.site import HostConfig
+
+from .context import RunContext
+from .registry import owner
+
+FIRST, SECOND, THIRD = "first", "second", "third"  # the words of the owners
+PLAYED = 3  # in one run, besides those that need a certain kind of cluster
+EXPIRY_CHANCE = 0.2  # that episode takes longer than all others together
+CALL_S = 60.0
+WAIT_S = 90.0  # enough for five offers, and the starts between them
+HASTE = 4.0  # the rate of all clocks while a state expires
+BRIEF_S = 1.5  # of a cut that a session survives
+CUT_S = 14.0  # of one that outlasts a new owner's questions, and a route's flushes
+SEAT = "episodes/seat"
+
+
+@dataclass(slots=True)
+class Cues:
+    """What happens in the hooks of a diary. The functions get the full name of its node."""
+
+    reconcile: Callable[[str], object] | None = None
+    terminate: Callable[[str], object] | None = None
+
+
+class Diary(Singleton[list[str]]):
+    """Keeps words."""
+
+    def __init__(self, cues: Cues) -> None:
+        self._cues = cues
+        self._words: list[str] = []
+
+    def take_over(self, state: list[str] | None) -> None:
+        self._words = state or []
+
+    def hand_over(self) -> list[str]:
+        return self._words
+
+    def reconcile(self, parked: Parked[list[str]]) -> None:
+        self._words += (Counter(parked.state) - Counter(parked.base or ())).elements()
+        if self._cues.reconcile is not None:
+            self._cues.reconcile(self.pid.node)
+
+    def terminate(self, reason: object) -> None:
+        if self._cues.terminate is not None:
+            self._cues.terminate(self.pid.node)
+
+    def remember(self, word: str) -> str:
+        """Add a word in memory, and return the owner's node."""
+        self._words.append(word)
+        return self.pid.node
+
+    @idempotent
+    async def save(self, word: str) -> None:
+        """Add a word for good."""
+        if word not in self._words:
+            self._words.append(word)
+        await self.checkpoint(self._words)
+
+    async def linger(self, seconds: float) -> None:
+        """Keep a message in progress."""
+        await asyncio.sleep(seconds)
+
+    @idempotent
+    def read(self) -> list[str]:
+        """Return all words."""
+        return self._words
+
+
+class Episodes:
+    """Plays episodes in a cluster without faults, whose nodes export `factory(Diary, cues)`. Each returns the words that must remain."""
+
+    def __init__(self, context: RunContext, cues: Cues) -> None:
+        self._context = context
+        self._sim = context.sim
+        self._cues = cues
+        self._diary = Name(Diary, "")  # each episode has its own
+        self._broken: list[str] = []  # promises of the present episode
+
+    def chosen(self) -> list[Callable[[], Awaitable[list[str]]]]:
+        """Return the episodes of this run. There are none unless the cluster can spare any one node."""
+        sim, stream = self._sim, self._context.stream
+        if len(sim.names if sim.has_database else sim.voters()) < 3:
+            return []
+        common = (
+            self.merged,
+            self.refused,
+            self.unused,
+            self.contained,
+            self.doubted,
+            self.busy,
+            self.unanswered,
+        )
+        return [
+            *stream.sample(common, PLAYED),
+            *([self.unlinked] if sim.has_database else []),
+            *([self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []),
+            *([self.expired] if stream.chance(EXPIRY_CHANCE) else []),
+        ]
+
+    async def play(self, episode: Callable[[], Awaitable[list[str]]]) -> None:
+        """Record the result with f "episode"."""
+        sim, name = self._sim, episode.__name__
+        self._diary, self._broken = Name(Diary, f"diary/{name}"), []
+        await self._promise("all nodes are members", self._is_whole)
+        expected = await episode()
+        sim.heal()
+        await self._promise("all nodes are members again", self._is_whole)
+        await self._promise("nothing is parked", lambda: not any(map(self._parked, sim.names)))
+        self._cues.reconcile = self._cues.terminate = None
+        words = await self._call(sim.names[0], Diary.read)
+        self._context.note(
+            "witness", "episode", name, {"words": words, "expected": expected, "broken": self._broken}
+        )
+
+    # -- an owner is cut off -------------------------------------------------------------------------------
+
+    async def merged(self) -> list[str]:
+        """The next owner merges the parked state. A process of the absent node gets its name back."""
+        absent, other = await self._begin()
+        node = self._sim.node(absent)
+        registering = node.registry.register(SEAT, node.spawn(owner), on_lost="regain", timeout_s=CALL_S)
+        lost = await self._sim.start(absent, registering)
+        await self._replace(absent, other)
+        self._sim.heal()
+        await self._promise(
+            "the name is regained with a higher fence",
+            lambda: any(one.pid == lost.pid and one.fence > lost.fence for one in node.registry.claims()),
+        )
+        return [FIRST, SECOND]
+
+    async def refused(self) -> list[str]:
+        """`reconcile` raises after it has merged, until the state is set aside."""
+
+        def refuse(node: str) -> None:
+            raise ValueError("the states cannot be merged")
+
+        self._cues.reconcile = refuse
+        await self._replace(*await self._begin())
+        return [SECOND]
+
+    async def expired(self) -> list[str]:
+        """The owner stays away until its state is given up. The clocks run fast, so that the witnesses have less to record."""
+        await self._replace(*await self._begin())
+        for name in self._sim.names:
+            self._sim.skew(name, HASTE)
+        await self._sim.run_for((EXPIRY_S + CALL_S) / HASTE)
+        for name in self._sim.names:
+            self._sim.skew(name, 1.0)
+        return [SECOND]
+
+    async def unused(self) -> list[str]:
+        """The next owner gets no message, so it begins again with the parked state."""
+        absent, _ = await self._begin()
+        self._sim.isolate(absent)
+        await self._sim.run_for(CUT_S)
+        return [FIRST]
+
+    async def contained(self) -> list[str]:
+        """The second owner is cut off as it merges the state of the first. So the third one is offered that state twice."""
+        sim, merging = self._sim, list[str]()
+
+        def cut_off(node: str) -> None:
+            self._cues.reconcile = None
+            merging.append(sim.short(node))
+            sim.isolate(merging[0])
+
+        await self._replace(*await self._begin())
+        self._cues.reconcile = cut_off
+        sim.heal()
+        await self._promise("the parked state is offered", lambda: bool(merging))
+        await self._call(self._other_than(*merging), Diary.save, THIRD)
+        await sim.run_for(AWAY_S + CUT_S)
+        return [FIRST, SECOND, THIRD]
+
+    async def diskless(self) -> list[str]:
+        """A node without a disk stops with the parked state of a singleton that is paused."""
+        sim, (other, *_, absent) = self._sim, self._sim.names
+        await self._call(other, Diary.read)
+        await self._move(absent)
+        await self._begin()
+        singletons = sim.node(other).singletons
+        sim.isolate(absent)
+        await sim.start(other, singletons.pause(self._diary, timeout_s=CALL_S))
+        await self._promise("the ownership ends", lambda: self._owner(other) is None)
+        sim.heal()
+        await self._promise("the node is back", self._is_whole)
+        await sim.stop(absent, cancel=True)
+        sim.restart(absent)
+        await sim.up(absent)
+        await sim.start(other, singletons.resume(self._diary, timeout_s=CALL_S))
+        return [FIRST]
+
+    # -- a move is hindered --------------------------------------------------------------------------------
+
+    async def doubted(self) -> list[str]:
+        """The commit of a move is lost, and its sender is cut off for a moment."""
+        sim, (source, target) = self._sim, await self._begin()
+
+        def cut_off(node: str) -> None:
+            self._cues.terminate = None
+            sim.isolate(source)
+            cut.set_result(None)
+
+        cut, self._cues.terminate = sim.loop.create_future(), cut_off
+        await self._ask_to_move(target)
+        await cut
+        await sim.run_for(BRIEF_S)
+        for other in sim.names:
+            if other != source:
+                sim.reset(source, other)
+        sim.heal()
+        await self._arrival(target)
+        return [FIRST]
+
+    async def busy(self) -> list[str]:
+        """A message takes longer than a move waits. It is not cancelled, and the singleton moves afterwards."""
+        source, target = await self._begin()
+        lingering = self._sim.start(
+            source, self._calling(source, Diary.linger, HostConfig().drain_s + BRIEF_S * 2)
+        )
+        await self._move(target)
+        await lingering
+        return [FIRST]
+
+    async def unanswered(self) -> list[str]:
+        """The singleton moves to a node that one of its callers cannot reach."""
+        source, target = await self._begin()
+        caller = self._other_than(source, target)
+        await self._call(caller, Diary.read)
+        self._sim.cut(caller, target)
+        await self._ask_to_move(target)
+        await self._sim.run_for(CUT_S)
+        self._sim.heal()
+        await self._call(caller, Diary.save, SECOND)
+        return [FIRST, SECOND]
+
+    async def unlinked(self) -> list[str]:
+        """The singleton moves between nodes that share only the database."""
+        source, target = await self._begin()
+        self._sim.cut(source, target)
+        await self._move(target)
+        return [FIRST]
+
+    # -- steps ---------------------------------------------------------------------------------------------
+
+    async def _begin(self) -> tuple[str, str]:
+        """Give the diary its first word. Returns its owner, and another node."""
+        first = self._sim.short(await self._call(self._sim.names[0], Diary.remember, FIRST))
+        return first, self._other_than(first)
+
+    async def _replace(self, absent: str, other: str) -> None:
+        """Cut an owner off, and have the next one save its word."""
+        self._sim.isolate(absent)
+        await self._call(other, Diary.save, SECOND)
+
+    async def _move(self, target: str) -> None:
+        await self._ask_to_move(target)
+        await self._arrival(target)
+
+    async def _ask_to_move(self, target: str) -> None:
+        singletons = self._sim.node(target).singletons
+        await self._sim.start(target, singletons.move(self._diary, self._sim.full(target), timeout_s=CALL_S))
+
+    async def _arrival(self, target: str) -> None:
+        await self._promise("it moves", lambda: self._owner(target) == self._sim.full(target))
+
+    async def _call(self, node: str, method: Callable[..., Any], *args: object) -> Any:
+        return await self._sim.start(node, self._calling(node, method, *args))
+
+    async def _calling(self, node: str, method: Callable[..., Any], *args: object) -> Any:
+        ref = await self._sim.node(node).singleton(self._diary, timeout_s=CALL_S)
+        return await ref.within(CALL_S).call(method, *args)
+
+    async def _promise(self, text: str, kept: Callable[[], bool]) -> None:
+        until_s = self._sim.now + WAIT_S
+        while not kept():
+            if self._sim.now >= until_s:
+                self._broken.append(text)
+                return
+            await self._sim.run_for(0.25)
+
+    def _other_than(self, *names: str) -> str:
+        return self._context.stream.choice([name for name in self._sim.names if name not in names])
+
+    def _owner(self, asked: str) -> str | None:
+        status = self._sim.node(asked).singletons.status_of(self._diary)
+        return None if status is None else status.owner
+
+    def _parked(self, name: str) -> int:
+        return self._sim.node(name).singletons.parked()
+
+    def _is_whole(self) -> bool:
+        nodes = list(map(self._sim.node, self._sim.names))
+        return all(
+            node.store.session.valid()
+            and sum(not one.draining for one in node.singletons.members()) == len(nodes)
+            for node in nodes
+        )
+
+
+def check_episodes(history: History) -> list[Verdict]:
+    """Return the verdict on what `Episodes.play` has recorded, if anything."""
+    notes = history.notes("episode")
+    problems = [
+        f"{op.key}: the diary has {op.value['words']}, not {op.value['expected']}"
+        for op in notes
+        if Counter(op.value["words"]) != Counter(op.value["expected"])
+    ]
+    problems += [f"{op.key}: not within {WAIT_S:g} s: {text}" for op in notes for text in op.value["broken"]]
+    return [judge("episodes", problems, len(notes), ", ".join(str(op.key) for op in notes))] if notes else []
