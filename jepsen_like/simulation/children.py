@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from quorate.core import Timer
 from quorate.core.runtime import guard
 from quorate.core.runtime.guarded_child import Ending, Leased
 from quorate.core.runtime.interpreter import ToParent, as_received
@@ -49,7 +50,7 @@ class SimChild(Leased):
         self._thread.around = self._turn
         self._deadline = self._grace_ends = float("inf")
         self._why = guard.EXITED
-        self._look: asyncio.TimerHandle | None = None
+        self._look: Timer | None = None
         self._gone = False
         self._thread.wake(program.delays.uniform(*START_S))
         self._renew()

@@ -272,7 +272,7 @@ class _Patches:
 
     def __init__(self) -> None:
         self._outside = random.Random(0)
-        self._all = [
+        self._all: list[Patch] = [
             *_clocks(),
             *_randomness(self._outside),
             Attribute(threading, "_allocate_lock", _waiting),

@@ -13,6 +13,7 @@ from quorate.jepsen_like.runs.checking import Checked, guarded
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_surprises, planned
+from quorate.jepsen_like.workloads.context import SimContext
 
 from .mistakes import require_list, verdicts_in
 from .outcomes import outcome_of
@@ -82,7 +83,7 @@ class SimpleWorkload(Workload):
             found, shown = _checked(checker, history)
             verdicts += found
             windows += shown
-        if not context.real:
+        if isinstance(context, SimContext):
             verdicts += check_tables(context.sim.program)
         return [*verdicts, no_surprises(context, len(history))], windows
 

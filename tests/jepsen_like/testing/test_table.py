@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 import quorate
-from quorate.jepsen_like import FencedTable, Simulation, simulate
+from quorate.jepsen_like import FencedTable, RunContext, SimpleWorkload, Simulation, judge, run, simulate
 from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.testing.table import GOAL
 from quorate.jepsen_like.testing.trial import Scenario, Trial, try_seed
@@ -150,3 +150,20 @@ def test_ordinary_code_passes_under_faults_and_replays() -> None:
     first, again = try_seed(scenario, 1).record, try_seed(scenario, 1).record
     assert first.outcome == "valid"
     assert (first.trace_hash, first.history.dump()) == (again.trace_hash, again.history.dump())
+
+
+class Issuing(SimpleWorkload):
+    exports = (Receipts,)
+    checkers = (lambda history: judge("mine", [], len(history), ""),)
+
+    def draw(self, random: Any) -> Any:
+        return "issue", "receipts", None
+
+    async def issue(self, node: quorate.Node, key: str, value: None) -> Any:
+        return await issue(node)
+
+
+def test_a_workload_gets_the_verdict_of_its_table_and_is_still_checked_from_a_history_alone() -> None:
+    record = run(RunSpec(f"{__name__}:Issuing", nodes=1, time_s=1, faults="none"))
+    assert "table" in [one.checker for one in record.verdicts if one.valid]
+    assert all(Issuing().check(RunContext(record.nodes, history=record.history))[0])
