@@ -161,8 +161,8 @@ def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
         hand_over=hook(hands_over),
         reconcile=hook(hands_over and stream.chance(0.5)),
         terminate=hook(stream.chance(0.3)),
-        run=program(0.15),
-        job=program(0.0 if kind == "entity" else 0.3),
+        run=program(0.12),
+        job=program(0.0 if kind == "entity" else 0.5 if durable else 0.2),
         reminder=reminder,
         task=task,
         missed="skip" if stream.chance(0.25) else "once",
@@ -177,7 +177,8 @@ def _change(stream: Stream, *, durable: bool, concurrent: bool) -> list[Step]:
 
     change = [Step(Verb.DEBIT), *wait(0.0 if concurrent else 0.7), Step(Verb.CREDIT)]
     saved = [*change, Step(Verb.SAVE)]
-    forms = (change, change, saved) if durable else (change, saved, [Step(Verb.SAVE_FIRST)])
+    saved_first = [Step(Verb.SAVE_FIRST)]
+    forms = (change, change, saved) if durable else (change, saved, saved_first, saved_first)
     return [*wait(0.2), *stream.choice(forms), *wait(0.2)]
 
 

@@ -19,11 +19,12 @@ from .context import RunContext
 from .shape import Hook, Program, Shape, Step, Verb, method_name
 
 PERIOD_S = 1  # of `run` and of the job
+SENT_S = 0.0003
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
 
 MIDWAY = "shapes: a message awaits between the halves of its change"
-SAVING = "shapes: a save begins"
-AHEAD = "shapes: a checkpoint begins that is ahead of the memory for hand_over"
+SAVING = "shapes: a save is under way"
+AHEAD = "shapes: a checkpoint is under way that is ahead of the memory for hand_over"
 RETIRING = "shapes: an object retires"
 
 Books = dict[str, Any]  # "debits" and "credits", each a list of changes
@@ -41,6 +42,7 @@ class Witness:
     def __init__(self) -> None:
         self.numbers = itertools.count(1)  # of instances, changes and deletions
         self.job_runs: dict[tuple[object, datetime | None], int] = {}  # the change of each, by name and time
+        self.makers: dict[int, str] = {}  # the node of each change
         self.calm = False
 
 
@@ -95,10 +97,15 @@ class Shaped(Singleton[Any]):
     def _show(self, *, start: bool) -> None:
         self._note("state", {"owner": self._owner, **self._books(), "start": start})
 
+    def _report_write(self, moment: str) -> None:
+        """Report a moment when the write that begins now has usually left the node."""
+        asyncio.get_running_loop().call_later(SENT_S, reachable, moment)
+
     # Programs
 
     def _begin(self, what: str, program: Program) -> int:
         change = next(self.witness.numbers)
+        self.witness.makers[change] = self.pid.node
         self._act(what, change=change, message=not program.concurrent)
         return change
 
@@ -223,7 +230,7 @@ class ShapedDurable(Shaped, Durable):
 
     async def _save(self) -> None:
         changes = self._books()["debits"]
-        reachable(SAVING)
+        self._report_write(SAVING)
         await self.state.save()
         self._note("saved", changes)
 
@@ -245,14 +252,16 @@ class ShapedWithCheckpoints(Shaped):
         await self._checkpoint(self._books())
 
     async def _save_first(self, change: int) -> None:
-        if self.shape.hand_over is not None:
-            reachable(AHEAD)
+        if self.shape.hand_over is not None and not (
+            self.shape.run or self.shape.job
+        ):  # these are never unused
+            self._report_write(AHEAD)
         await self._checkpoint({side: [*changes, change] for side, changes in self._memory.items()})
         for side in self._memory:
             self._enter(side, change)
 
     async def _checkpoint(self, books: Books) -> None:
-        reachable(SAVING)
+        self._report_write(SAVING)
         await self.checkpoint(books)
         self._note("saved", books["debits"])
 

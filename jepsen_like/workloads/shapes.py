@@ -1,13 +1,13 @@
 """The shapes workload: the seed also draws the classes of the singletons and entities (`shape.py`).
 
 A run has one class for each kind of object and each way to keep a state, and a few objects of each. Clients call them alone, in quick
-succession or all together, with a key or without. Some calls time out or are cancelled. Objects are also moved, paused and deleted
+succession or all together, with a key or without. Some calls time out or are cancelled. Objects are also shown, moved, paused and deleted
 from outside. Some faults are aimed at the steps of their methods.
 
 What must hold, for each class that the manual allows:
 
 * What is saved is in each later state, unless the object was deleted. A checkpoint or a `save` that has returned is saved. So are
-  the changes of a `Durable` that has replied, and those of a run of its job that is recorded as done.
+  the changes of a `Durable` that has replied, those of a run of its job that is recorded as done, and what a later owner has in the store.
 * No state has half of a change, a change twice, or one that was deleted.
 * A call that is not meant to be repeated begins at most once, and never if its error says so.
 * One instance of an object acts at a time, and each has a higher fence than all before it.
@@ -34,7 +34,6 @@ from quorate.registry.records.keys import encode_name, partition_of
 from .base import (
     CLIENTS_PER_NODE,
     PlannedOp,
-    Skipped,
     Workload,
     draw_request_s,
     no_surprises,
@@ -51,12 +50,16 @@ CLASSES: dict[str, tuple[Kind, Keeping]] = {
     for letter, both in zip("ABCDEFGHI", itertools.product(get_args(Kind), get_args(Keeping)), strict=True)
 }
 IN_PARTITION = 4  # objects of a class that has partitions; the others have one
-RARE = 0.2  # the share of the calls that go to a method that raises or retires
-OTHERS = {"read": 0.08, "move": 0.1, "pause": 0.04, "delete": 0.02}  # their shares of the operations
-TOGETHER = 0.5  # the share of the operations that come with calls to the other objects of the class
-FOLLOWED = 0.3  # the share of the operations that another call to the same object follows
+RARE = 0.15  # the share of the calls that go to a method that raises or retires
+VISITS = ((0.3, 0.2), (1.0, 0.7), (1.0, 0.7), (1.0, 0.8))
+"""How a run's calls are spread: the chances that a visit includes each further object of its class, and that a call is followed by another.
+
+With long visits, objects are left alone for longer than a takeover takes.
+"""
+OTHERS = ("show",) * 10 + ("move",) * 4 + ("read", "read", "pause", "pause", "delete")
+OTHERS_SHARE = 0.3  # of the rate
 PATIENCES_S = (0.001, 0.05, 1.0, 1.0, 1.0, 5.0)
-CALL_S, PAUSE_S = 2.0, 0.3
+CALL_S, SHOW_S, PAUSE_S = 2.0, 1.0, 0.3
 READY_S = 40.0  # after the heal, until an object can be read; failed starts are retried after up to 30 s
 
 
@@ -76,7 +79,7 @@ class ShapesWorkload(Workload):
     name = "shapes"
     doc = "singletons and entities whose classes the seed draws: their hooks, awaits, saves and ends"
     simulated_only = True
-    moments = (MIDWAY, SAVING, AHEAD, AHEAD, AHEAD, RETIRING)
+    moments = (MIDWAY, SAVING, RETIRING, *[AHEAD] * 5)  # the last is the rarest and the briefest
 
     def __init__(self) -> None:
         self._witness = Witness()
@@ -90,41 +93,44 @@ class ShapesWorkload(Workload):
         self.request_s = draw_request_s(stream)
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
-        ids = itertools.count(1)
+        ids, (together, followed) = itertools.count(1), stream.choice(VISITS)
 
-        def call() -> dict[str, Any]:
+        def call(after_s: float) -> dict[str, Any]:
+            rare = stream.chance(RARE)
             return {
                 "id": next(ids),
-                "method": METHODS + stream.below(RARE_METHODS)
-                if stream.chance(RARE)
-                else stream.below(METHODS),
+                "method": METHODS + stream.below(RARE_METHODS) if rare else stream.below(METHODS),
                 "within_s": stream.choice(PATIENCES_S),
                 "how": stream.choice(("timeout", "timeout", "cancel", "key")),
+                "after_s": after_s,
             }
 
-        def draw(stream: Stream) -> tuple[str, str, Any]:
-            key = stream.choice(keys_of(stream.choice(list(CLASSES))))
-            for f, share in OTHERS.items():
-                if stream.chance(share):
-                    return f, key, stream.choice([*nodes, None]) if f == "move" else None
-            return "call", key, call()
+        def other(stream: Stream) -> tuple[str, str, Any]:
+            f = stream.choice(OTHERS)
+            names = [
+                name
+                for name, (kind, _) in CLASSES.items()
+                if f in ("move", "read", "delete") or (kind == "entity") == (f == "show")
+            ]
+            key = stream.choice(keys_of(stream.choice(names)))
+            return f, key, stream.choice([*nodes, None]) if f == "move" else None
 
-        ops: list[PlannedOp] = []
-        for first in planned(stream, nodes, time_s, rate / 2, draw):
-            siblings = keys_of(first.key.partition("/")[0]) if stream.chance(TOGETHER) else ()
-            clients = [
-                (first.client + step) % (CLIENTS_PER_NODE * len(nodes)) for step in range(1, IN_PARTITION)
-            ]
-            together = [
-                PlannedOp(round(first.at_s + stream.uniform(0.0, WRITES_S), 4), client, "call", key, call())
-                for client, key in zip(clients, (key for key in siblings if key != first.key), strict=False)
-            ]
-            for op in (first, *together):
-                ops.append(op)
-                while stream.chance(FOLLOWED):
-                    ops.append(
-                        replace(op, f="call", value=call() | {"after_s": stream.choice(MOMENTS_S[:3])})
+        ops = list(planned(stream, nodes, time_s, rate * OTHERS_SHARE, other))
+        objects = sum(1 + together * (len(keys_of(name)) - 1) for name in CLASSES) / len(CLASSES)
+        visits = rate * (1 - followed) / objects
+        for visit in planned(
+            stream, nodes, time_s, visits, lambda _: ("call", stream.choice(list(CLASSES)), None)
+        ):
+            first, *more = stream.sample(keys_of(visit.key), len(keys_of(visit.key)))
+            for place, key in enumerate([first, *(key for key in more if stream.chance(together))]):
+                client = (visit.client + place) % (CLIENTS_PER_NODE * len(nodes))
+                ops.append(
+                    op := replace(
+                        visit, client=client, key=key, value=call(round(stream.uniform(0.0, WRITES_S), 4))
                     )
+                )
+                while stream.chance(followed):
+                    ops.append(replace(op, value=call(stream.choice(MOMENTS_S[:3]))))
         return tuple(sorted(ops, key=lambda op: op.at_s))
 
     def enter(self, context: RunContext, node: str) -> None:
@@ -136,10 +142,8 @@ class ShapesWorkload(Workload):
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         here, shape, f = context.node(node), self._kinds[op.key].shape, op.f
-        if f == "pause" and shape.kind == "entity":
-            raise Skipped
         if f == "call":
-            await context.sleep(op.value.get("after_s", 0))
+            await context.sleep(op.value["after_s"])
             if self._has_key(op) or shape.methods[op.value["method"]].idempotent:
                 f = "repeatable call"
         action = getattr(self, f"_{op.f}")
@@ -190,6 +194,21 @@ class ShapesWorkload(Workload):
         changes = await ref.within(CALL_S).call(kind.read)
         if kind.shape.durable and not self._witness.calm:
             context.note("witness", "saved", op.key, changes)
+
+    async def _show(self, context: RunContext, node: Node, op: PlannedOp) -> None:
+        """Look at the stored states of a class's entities. An owner may still replace a checkpoint of its own that has not returned."""
+        kind = self._kinds[op.key]
+        for key in keys_of(kind.__name__):
+            info = await node.entities(kind, timeout_s=SHOW_S).show(key)
+            if info is not None and info.state and info.owner is not None:
+                debits = info.state["debits"]
+                changes = debits.values() if kind.shape.durable else debits
+                context.note(
+                    "witness",
+                    "saved",
+                    key,
+                    [one for one in changes if self._witness.makers[one] != info.owner],
+                )
 
     async def _move(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         kind, singletons = self._kinds[op.key], node.singletons

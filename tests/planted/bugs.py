@@ -5,6 +5,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
+from quorate.jepsen_like.runs.spec import RunSpec
+
 from . import process_plants as process
 from . import store_plants as store
 from . import stream_plants as streams
@@ -32,6 +34,12 @@ class PlantedBug:
     preset: str = "lan"
     snapshot_after_bytes: int | None = None
     store: str = "raft"
+
+
+def _by_default(name: str, what: str, plant: Callable[[], AbstractContextManager[Any]]) -> PlantedBug:
+    """A bug that `quorate jepsen sim --workload shapes` has to find without any further option."""
+    usual = RunSpec()
+    return PlantedBug(name, what, plant, "shapes", usual.faults, usual.nodes, usual.time_s, usual.rate)
 
 
 _ALL = (
@@ -216,33 +224,40 @@ _ALL = (
         "memory",
         faults="partition,pause,link",
     ),
-    PlantedBug(
+    _by_default(
+        "older-memory-wins",
+        "the memory of an owner that was cut off replaces a later checkpoint of that owner",
+        process.older_memory_wins,
+    ),
+    _by_default(
         "no-hand-over-erases",
         "a class without `hand_over` loses its checkpoint when it moves",
         process.no_hand_over_erases,
-        "singletons",
     ),
-    PlantedBug(
-        "half-a-message-is-kept",
-        "the memory of an owner that was stopped in the middle of a message replaces its checkpoint",
-        process.half_a_message_is_kept,
-        "entities",
-        faults="pause",
-        nodes=1,
-        rate=60.0,
-    ),
-    PlantedBug(
+    _by_default(
         "idle-entity-erased",
         "an entity without `hand_over` loses its checkpoint when it is stopped",
         process.idle_entity_erased,
-        "entities",
     ),
-    PlantedBug(
+    _by_default(
+        "cancelled-retire-stops-saving",
+        "after a cancelled `retire`, a `Durable` entity replies, but never saves again",
+        process.cancelled_retire_stops_saving,
+    ),
+    _by_default(
         "job-recorded-before-its-state",
         "a run of a job is recorded as done before its changes are saved",
         process.job_recorded_before_its_state,
-        "durable",
-        faults="kill,partition,pause",
+    ),
+    _by_default(
+        "half-a-message-is-kept",
+        "the memory of an owner that was stopped in the middle of a message replaces its checkpoint",
+        process.half_a_message_is_kept,
+    ),
+    _by_default(
+        "restart-keeps-its-fence",
+        "an entity or partitioned singleton that starts again on its node has the same fence",
+        process.restart_keeps_its_fence,
     ),
     PlantedBug(
         "reply-kept-in-memory",

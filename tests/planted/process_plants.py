@@ -4,9 +4,11 @@ As in `store_plants.py`: each is one slip in one place. `test_plants.py` checks 
 nothing else.
 """
 
+import asyncio
 import itertools
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
@@ -18,6 +20,7 @@ from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim, Durable
+from quorate.registry.custody.machine import Custody
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.names.available import AvailableNames
@@ -27,9 +30,17 @@ from quorate.registry.objects.reminders import Reminder, Reminders
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.records.parking import ParkedState, Parking
+from quorate.registry.records.singleton_records import History, Missing
+from quorate.registry.routing.messages import ParkedStateOffer
 from quorate.registry.shards.activation import Activation, Handed
+from quorate.registry.shards.by_key import Left, StatesByKey
+from quorate.registry.shards.fences import Fences
+from quorate.registry.shards.lifecycle import DELETED
+from quorate.registry.shards.merges import fence_in
+from quorate.registry.shards.policy import ON_DEMAND
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
+from quorate.registry.states.owned import Pending
 
 Planted = AbstractContextManager[Any]
 LATER_S = 0.2
@@ -135,6 +146,75 @@ def handoff_loses_state() -> Planted:
 
 
 # -- states ------------------------------------------------------------------------------------------------------
+
+
+@contextmanager
+def older_memory_wins() -> Iterator[None]:
+    """The memory of an owner that was cut off replaces any checkpoint of that owner, also one that it does not contain.
+
+    A message that was cut off in its checkpoint has left a whole state. So it does not count as interrupted, which would hide the bug.
+    """
+    adopt, may_begin_with = StatesByKey._adopt_one, Custody.may_begin_with
+    interrupted = vars(Activation)["interrupted"].fget
+    midway = property(lambda self: interrupted(self) and self.record.doubt is None)
+
+    async def by_fence(self: StatesByKey, key: bytes, left: Left, level: int) -> None:
+        record = self.record(key)
+        replaces = key in self._adopting and left.interrupted is None
+        if replaces and record.last is not None and fence_in(record.last) == left.fence:
+            left = left._replace(revision=record.revision)
+        await adopt(self, key, left, level)
+
+    def on_any_base(self: Custody, offer: ParkedStateOffer, missing: Missing, history: History) -> bool:
+        return may_begin_with(self, offer, replace(missing, base=0), history)
+
+    with (
+        patch.object(StatesByKey, "_adopt_one", by_fence),
+        patch.object(Custody, "may_begin_with", on_any_base),
+        patch.object(Activation, "interrupted", midway),
+    ):
+        yield
+
+
+@contextmanager
+def cancelled_retire_stops_saving() -> Iterator[None]:
+    """An entity stops saving when its deletion has begun, but ends only if the caller of `retire` waits to the end."""
+    retire, deleted = Activation.retire, Activation.deleted
+
+    def only_stop_saving(self: Activation) -> None:
+        if self.shard.policy is not ON_DEMAND:
+            deleted(self)
+        elif self.server is not None:
+            self.server._quorate_retired()
+
+    async def in_the_caller(self: Activation, fence: int) -> None:
+        control = self.control
+        if self.shard.policy is not ON_DEMAND or control is None or self._retiring or self.stage in DELETED:
+            return await retire(self, fence)
+        self._require(fence)
+        over = asyncio.get_running_loop().create_future()
+        self._retiring = Pending(over)
+        control.suspend()
+        try:
+            await self.shard.erase(self)
+            deleted(self)
+        finally:
+            self._retiring = None
+            over.set_result(None)
+            control.resume()
+        self.shard.site.task(self._end_retired(control))
+        return None
+
+    with (
+        patch.object(Activation, "retire", in_the_caller),
+        patch.object(Activation, "deleted", only_stop_saving),
+    ):
+        yield
+
+
+def restart_keeps_its_fence() -> Planted:
+    """Each start of an object in a partition has the fence of the partition."""
+    return patch.object(Fences, "take", lambda self, key, created=0: self._lease.fence)
 
 
 def no_hand_over_erases() -> Planted:

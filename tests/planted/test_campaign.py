@@ -16,6 +16,7 @@ QUICK = (
     "handoff-loses-state",
     "reordered-after-reconnect",
     "lost-down",
+    "restart-keeps-its-fence",
     "era-not-checked",
     "era-opened-without-the-wait",
 )

@@ -49,7 +49,13 @@ from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put
 from tests.contract import test_keyed_calls as keyed
 from tests.contract import test_state as contract
-from tests.contract.ledgers import Checkpoints, DurableByReminderThatGoesOn, HandsOver
+from tests.contract.ledgers import (
+    Checkpoints,
+    DurableByCall,
+    DurableByReminderThatGoesOn,
+    HandsOver,
+    SavesFirst,
+)
 from tests.contract.stage import staged, subject_of
 from tests.core.nodes import A, B
 from tests.core.nodes import World as ProcessWorld
@@ -512,6 +518,39 @@ def struck_by(event):
     return story
 
 
+async def paused_in_a_save_and_read_elsewhere(stage, _):
+    with stage.slow_writes(contract.DISK_S):
+        call = asyncio.ensure_future(contract.add(stage, stage.subjects[0]))
+        stage.world.saving = set()
+        await stage.until(lambda: stage.world.saving, step_s=0.002)
+        await stage.sim.run_for(0.002)
+        stage.sim.pause("first")
+    await contract.next_owner_crashes_after_a_read(stage, call)
+    await stage.sim.run_for(1)
+    stage.sim.resume("first")
+    await stage.sim.run_for(8)
+
+
+async def retire_is_cancelled(stage, after_s):
+    (one,) = stage.subjects
+    with stage.slow_writes(contract.DISK_S):
+        await stage.call(one, "close_but_not_after_all", after_s)
+        await stage.sim.run_for(3)
+    contract.forget(stage, one)
+    await contract.add_to_all(stage)
+
+
+def a_restart_has_a_higher_fence():
+    async def main():
+        async with staged([subject_of("entity", Checkpoints)]) as stage:
+            for method in ("read", "fail", "read"):
+                await stage.ask(method)
+            fences = [fence for _, fence in stage.world.acts[stage.subjects[0].key]]
+            return fences[0] < fences[-1]
+
+    return simulate(main)
+
+
 def a_job_waits_for_its_state():
     state = Mock(_changing=set(), _written=AsyncMock())
     run(Durable._quorate_save(SimpleNamespace(state=state)))
@@ -542,6 +581,9 @@ def a_new_server_takes_no_write_for_a_while():
 
 
 RIGHT: dict[str, Callable[[], bool]] = {
+    "older-memory-wins": keeps_the_contract("entity", SavesFirst, paused_in_a_save_and_read_elsewhere, None),
+    "cancelled-retire-stops-saving": keeps_the_contract("entity", DurableByCall, retire_is_cancelled, 0.15),
+    "restart-keeps-its-fence": a_restart_has_a_higher_fence,
     "no-hand-over-erases": keeps_the_contract("singleton", Checkpoints, struck_by(contract.move), 0.0),
     "half-a-message-is-kept": keeps_the_contract("entity", HandsOver, struck_by(contract.cut), 45.0),
     "idle-entity-erased": keeps_the_contract("entity", Checkpoints, struck_by(contract.move), 0.0),
