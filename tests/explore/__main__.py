@@ -5,6 +5,7 @@ A world is a module `NAME_world.py` of this folder. Its `LARGE` and `SMALL` list
 
 import argparse
 import importlib
+import logging
 import sys
 import time
 from pathlib import Path
@@ -22,6 +23,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := [name for name in options.worlds if name not in names]:
         parser.error(f"there is no world {unknown[0]!r}; choose from {', '.join(names)}")
+    logging.disable()  # the machines report the faults of each story
     total = failures = 0
     for name in options.worlds or names:
         module = importlib.import_module(f"{__package__}.{name}_world")

@@ -16,7 +16,7 @@ from .world import World
 def assert_found(world: World, bug: AbstractContextManager[object], violation: str = "") -> None:
     """Assert that with `bug` the search of `world` ends in a story, whose violation contains `violation`."""
     with bug:
-        result = explore(world)
+        result = explore(world, max_states=500_000)
     print(result)
     assert result.violation is not None, f"the bug was not found: {result}"
     assert result.story and violation in result.violation, str(result)

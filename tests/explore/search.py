@@ -55,13 +55,14 @@ class Result:
 
 def explore(world: World, *, max_states: int = 20_000_000) -> Result:
     """Search `world` until the first counterexample, the last state, or `max_states`."""
-    collects = gc.isenabled()
-    gc.disable()  # the collector would walk millions of states again and again, and free none
+    thresholds = gc.get_threshold()
+    gc.set_threshold(
+        20_000, 1 << 30
+    )  # collect copies of parts, but do not walk millions of states again and again
     try:
         return _Search(world).run(max_states)
     finally:
-        if collects:
-            gc.enable()
+        gc.set_threshold(*thresholds)
 
 
 class _Table:
