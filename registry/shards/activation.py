@@ -191,6 +191,8 @@ class Activation:
         """Begin with a state, or go on with the one that it has handed over."""
         control = self.control
         assert self.server is not None and control is not None
+        if self.stage is Stage.HANDED:
+            self.step(Event.TAKE_BACK)
         steps = begin(self.server, state, control)
         return self._taking(steps, lambda _: gated(steps, control))
 

@@ -1,12 +1,12 @@
 """The life of an activation, which is one run of one user object: a pure state machine.
 
-    STARTING ── began ──> RUNNING ── stop ──> DRAINING ── handed ──> HANDED
-                             ^                   │ go on               │ began: it has taken its state back
-                             └───────────────────┴─────────────────────┘
+    STARTING ── began ──> RUNNING ── stop ──> DRAINING ── handed ──> HANDED ── take back ──> RESUMING
+                             ^                   │ go on                                        │ began
+                             └───────────────────┴──────────────────────────────────────────────┘
 
 Each of these can be left for good, and then only the exit of the process follows:
 
-    end     the library stops it         ENDING   ──> STOPPED, or DROPPED if it was not asked to `stop`
+    end     the library stops it         ENDING   ──> STOPPED, or DROPPED unless it was DRAINING or HANDED
     drop    its memory must not count    DROPPED  ──> STOPPED
     retire  it has deleted its state     RETIRED  ──> STOPPED, or REFUSING ──> FAILED if it never began
     fail    `take_over` has raised       FAILING  ──> FAILED
@@ -23,6 +23,7 @@ class Stage(IntEnum):
     RUNNING = auto()
     DRAINING = auto()
     HANDED = auto()
+    RESUMING = auto()
     ENDING = auto()
     DROPPED = auto()
     FAILING = auto()
@@ -38,6 +39,7 @@ class Event(IntEnum):
     STOP = auto()
     GO_ON = auto()
     HANDED = auto()
+    TAKE_BACK = auto()
     END = auto()
     DROP = auto()
     FAIL = auto()
@@ -58,7 +60,8 @@ NEXT: dict[Stage, dict[Event, Stage]] = {
     },
     _S.RUNNING: {**_LIVE, _E.STOP: _S.DRAINING},
     _S.DRAINING: {**_LIVE, _E.GO_ON: _S.RUNNING, _E.HANDED: _S.HANDED, _E.END: _S.ENDING},
-    _S.HANDED: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING, _E.END: _S.ENDING},
+    _S.HANDED: {**_LIVE, _E.TAKE_BACK: _S.RESUMING, _E.END: _S.ENDING},
+    _S.RESUMING: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING},
     _S.ENDING: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},
     _S.DROPPED: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},
     _S.FAILING: {_E.RETIRE: _S.REFUSING, _E.EXIT: _S.FAILED},
@@ -72,7 +75,7 @@ NEXT: dict[Stage, dict[Event, Stage]] = {
 
 MAY_HANDLE = frozenset({_S.RUNNING, _S.DRAINING})  # messages and jobs may begin
 MAY_SAVE = frozenset(
-    {_S.STARTING, _S.RUNNING, _S.DRAINING, _S.HANDED, _S.ENDING}
+    {_S.STARTING, _S.RUNNING, _S.DRAINING, _S.HANDED, _S.RESUMING, _S.ENDING}
 )  # the last one in `terminate`
 DELETED = frozenset({_S.RETIRED, _S.REFUSING})
 OVER = frozenset({_S.STOPPED, _S.CRASHED, _S.FAILED})
