@@ -2,6 +2,7 @@
 
 `World` checks at each event that no change counts twice, that no confirmed checkpoint is lost, and that a state is deleted only after it
 was taken in. States that overlap need a dozen particular events, which chance rarely finds. So most runs are variations of `STORIES`.
+They are longer than those of `tests/explore/custody_world.py`, which tries every order.
 """
 
 import pytest
@@ -63,7 +64,7 @@ def then_acquired(*ends: str) -> st.SearchStrategy[str]:
 
 
 WITHOUT_USE = st.one_of(
-    one_of("write", "write landed", "write lost", "flush", "sync", "wait"),
+    one_of("write", "write landed", "write lost", "write late", "land", "flush", "sync", "wait", "report @"),
     one_of("look @", "look @ stale", "look @, wait, look @, merge", "again 1", "again 2", "again 3"),
     one_of("move @", "move @ killed", "move @ cut_off", "call_off", "call_off renewed"),
     then_acquired("cut_off", "cut_off, pass_on @", "crash", "crash full", "kill", "stop", "call_off unheard"),
@@ -88,7 +89,8 @@ def variations(draw: st.DrawFn) -> list[str]:
 def lacking_after(world: World, *steps: str) -> set[int]:
     """The changes that the singleton does not have when all faults have ended."""
     world.play(", ".join(steps))
-    return set(range(1, world.made + 1)) - world.heal()
+    world.heal()
+    return world.lacking()
 
 
 @pytest.mark.parametrize("story", STORIES)
@@ -110,6 +112,7 @@ def test_a_partition_needs_no_base(shared: bytes, forgotten: int) -> None:
     assert custody.offered(offer, history, 0.0, NODES, used=True) == Merge(None)
 
 
+@pytest.mark.long
 @settings(max_examples=600)
 @given(variations() | st.lists(EVENTS, min_size=10, max_size=30), st.sampled_from([True, True, False]))
 def test_a_change_counts_once_unless_it_is_set_aside_or_its_owner_crashes(
@@ -120,6 +123,7 @@ def test_a_change_counts_once_unless_it_is_set_aside_or_its_owner_crashes(
     assert lacking <= world.aside | world.crashed
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(one_of("", "use, checkpoint, write"), one_of("use", "use large"), st.lists(WITHOUT_USE, max_size=10))
 def test_an_unused_owner_never_replaces_a_missing_state(before: str, use: str, steps: list[str]) -> None:
