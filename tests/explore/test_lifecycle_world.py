@@ -1,0 +1,74 @@
+"""An object starts, stops and retires rightly in every order of events, and the search finds the bugs of its life."""
+
+from unittest.mock import patch
+
+import pytest
+
+from quorate.registry.shards import activation
+from quorate.registry.shards.lifecycle import MAY_SAVE, NEXT, Event, Stage
+from tests.planted.bugs import BUGS
+
+from .lifecycle_world import ENTITY, SINGLETON, SMALL, Life
+from .plants import assert_found, edited
+from .search import explore
+
+ACTIVATION, SHARD = "registry/shards/activation.py", "registry/shards/shard.py"
+
+# A stage, an event, and the wrong stage after it.
+TRANSITIONS = {
+    (Stage.RUNNING, Event.END, Stage.ENDING): "without a hand_over",
+    (Stage.RUNNING, Event.DROP, Stage.RUNNING): "half of a merge",
+    (Stage.DRAINING, Event.RETIRE, Stage.DRAINING): "retired",
+    (Stage.STARTING, Event.FAIL, Stage.ENDING): "take_over has raised",
+    (Stage.DROPPED, Event.BEGAN, Stage.RUNNING): "its state is saved",
+    (Stage.RESUMING, Event.BEGAN, Stage.RESUMING): "for ever",
+    (Stage.RESUMING, Event.END, Stage.ENDING): "stopped in take_over",
+    (Stage.DRAINING, Event.GO_ON, Stage.DRAINING): "for ever",
+    (Stage.RETIRED, Event.EXIT, Stage.RETIRED): "never learns of the exit",
+}
+EDITS = {
+    (ACTIVATION, "            or self._retiring\n", ""): "being deleted",
+    (ACTIVATION, "self.shard.site.task(self._end_retired(self.control))", "pass"): "its process lives on",
+    (
+        ACTIVATION,
+        "                self.control.resume()\n",
+        "                pass\n",
+    ): "never handles a message",
+    (
+        ACTIVATION,
+        "if self._retiring is not None or self.control",
+        "if self.control",
+    ): "its key can start again",
+    (ACTIVATION, "Event.DROP if self.interrupted else Event.END", "Event.END"): "a message was cut off",
+    (ACTIVATION, "Handed(state, outcome, self.interrupted)", "Handed(state, outcome)"): "half a message",
+    (SHARD, "None if one.stage in DELETED else self.states", "self.states"): "although it has retired",
+}
+
+
+@pytest.mark.parametrize("world", SMALL, ids=str)
+def test_nothing_acts_or_saves_after_its_end_and_each_stop_ends(world: Life) -> None:
+    result = explore(world)
+    assert result.passed, str(result)
+
+
+@pytest.mark.parametrize("world", [ENTITY, SINGLETON], ids=str)
+def test_the_search_finds_that_half_a_message_is_kept(world: Life) -> None:
+    assert_found(world, BUGS["half-a-message-is-kept"].plant(), "half a message")
+
+
+@pytest.mark.parametrize(("stage", "event", "wrong"), TRANSITIONS, ids=lambda one: one.name)
+def test_the_search_finds_a_wrong_transition(stage: Stage, event: Event, wrong: Stage) -> None:
+    assert_found(
+        Life(alone=False, faults=3), patch.dict(NEXT[stage], {event: wrong}), TRANSITIONS[stage, event, wrong]
+    )
+
+
+@pytest.mark.parametrize("stage", [Stage.DROPPED, Stage.FAILING, Stage.RETIRED], ids=lambda one: one.name)
+def test_the_search_finds_a_stage_that_must_not_save(stage: Stage) -> None:
+    assert_found(ENTITY, patch.object(activation, "MAY_SAVE", MAY_SAVE | {stage}), "its state is saved")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit", EDITS, ids=EDITS.values())
+def test_the_search_finds_a_bug_of_the_shell(edit: tuple[str, str, str]) -> None:
+    assert_found(ENTITY, edited(*edit), EDITS[edit])
