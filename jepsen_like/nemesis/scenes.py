@@ -10,8 +10,8 @@ from typing import NamedTuple
 class Step(NamedTuple):
     """One fault of a scene. `at` and `lasts` are in session lifetimes. Without an `amount`, it is drawn.
 
-    With a `mark`, the fault waits for it, and then for up to `delay_s`. It hits the node that has reached the mark, or with
-    `peer` the node of the first step, if that is another one.
+    With a `mark`, the fault waits for it, and then for up to `delay_s`. It hits the node that has reached the mark.
+    With `peer`, it hits the node of the first step instead, unless that one has reached the mark.
     """
 
     kind: str
@@ -45,6 +45,7 @@ SCENES: tuple[tuple[Step, ...], ...] = (
     (_EMPTIED, Step("disk-stall", 0.6, _INSTALLING), Step("kill-leader", 0.5, _INSTALLING)),
     (_EMPTIED, Step("crash-one", 0.1, "storage: a saved snapshot replaces the log")),
     (Step("rot-log", 0.3, at=0.01), Step("kill-one", 0.1, "storage: a log is being set aside", 0.001)),
+    (Step("partition-one", 2.2), Step("rot-log", 0.3, at=0.01, peer=True)),
     (_KILLED, Step("crash-out-of-order", 0.1, _STARTING)),
     (_KILLED, Step("disk-stall", 1.1, "session: a node opens a session in place of its last one")),
     (Step("database-lost-reply", 0.5, amount=0.5),),

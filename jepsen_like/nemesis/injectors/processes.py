@@ -14,6 +14,8 @@ from .context import Inapplicable
 from .injector import LOOK_S, FaultInjector
 
 ELECTED = "raft: a node begins to lead"
+FIRST_WRITES_S = 0.005
+"""How long a new leader needs to put the writes that its own node has waiting into its log."""
 DRAIN_S = 5.0
 """The deadline of a drain."""
 
@@ -105,7 +107,7 @@ class StopWhenElected(FaultInjector):
         self.possible = True
 
     async def _stop_the_rest(self) -> None:
-        elected = await self.context.moments.wait(Moment(self.fault.for_s, ELECTED))
+        elected = await self.context.moments.wait(Moment(self.fault.for_s, ELECTED, delay_s=FIRST_WRITES_S))
         if elected is not None:
             self._stop(tuple(name for name in self.nodes if self.context.runs(name)))
             self.detail += f", {elected.node} had just been elected"
