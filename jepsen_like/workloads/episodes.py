@@ -1,6 +1,6 @@
 """Episodes: recoveries that take longer than any fault of a plan, or need several faults in one order.
 
-A simulated memory workload ends with a few of them, which the seed chooses. In each, a diary has a word that is only in its
+A simulated memory workload ends with some of them, which the seed chooses. In each, a diary has a word that is only in its
 memory. What must hold: in the end the diary has each of its words once, unless the episode is one that sets the word aside, and
 nothing stays parked. Each episode also has promises of its own.
 """
@@ -9,7 +9,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, ClassVar
 
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
@@ -22,35 +22,46 @@ from .context import RunContext
 from .registry import owner
 
 FIRST, SECOND, THIRD = "first", "second", "third"  # the words of the owners
-PLAYED = 3  # in one run, besides those that need a certain kind of cluster
+BRIEF, LONG = 3, 2  # so many of each sort are drawn for a run
 EXPIRY_CHANCE = 0.2  # that episode takes longer than all others together
 CALL_S = 60.0
 WAIT_S = 90.0  # enough for five offers, and the starts between them
 HASTE = 4.0  # the rate of all clocks while a state expires
-BRIEF_S = 1.5  # of a cut that a session survives
+BRIEF_S = 1.3  # of a cut that a session survives
 CUT_S = 14.0  # of one that outlasts a new owner's questions, and a route's flushes
-SEAT = "episodes/seat"
+
+Episode = Callable[[], Awaitable[list[str]]]
+Cue = Callable[[str], Awaitable[None] | None]
 
 
 @dataclass(slots=True)
 class Cues:
-    """What happens in the hooks of a diary. The functions get the full name of its node."""
+    """What happens in the hooks of the diary with this name. The functions get the full name of its node."""
 
-    reconcile: Callable[[str], object] | None = None
-    terminate: Callable[[str], object] | None = None
+    diary: object = None
+    hand_over: Cue | None = None
+    reconcile: Cue | None = None
+    terminate: Cue | None = None
 
 
 class Diary(Singleton[list[str]]):
     """Keeps words."""
 
     def __init__(self, cues: Cues) -> None:
-        self._cues = cues
+        self._all_cues = cues
         self._words: list[str] = []
+
+    @property
+    def _cues(self) -> Cues:
+        """The diaries of earlier episodes still move and stop."""
+        return self._all_cues if self._all_cues.diary == self.name else Cues()
 
     def take_over(self, state: list[str] | None) -> None:
         self._words = state or []
 
     def hand_over(self) -> list[str]:
+        if self._cues.hand_over is not None:
+            self._cues.hand_over(self.pid.node)
         return self._words
 
     def reconcile(self, parked: Parked[list[str]]) -> None:
@@ -58,9 +69,9 @@ class Diary(Singleton[list[str]]):
         if self._cues.reconcile is not None:
             self._cues.reconcile(self.pid.node)
 
-    def terminate(self, reason: object) -> None:
-        if self._cues.terminate is not None:
-            self._cues.terminate(self.pid.node)
+    async def terminate(self, reason: object) -> None:
+        if self._cues.terminate is not None and (rest := self._cues.terminate(self.pid.node)) is not None:
+            await rest
 
     def remember(self, word: str) -> str:
         """Add a word in memory, and return the owner's node."""
@@ -84,8 +95,29 @@ class Diary(Singleton[list[str]]):
         return self._words
 
 
+class SharingDiary(Diary):
+    """A diary in a partition."""
+
+    partitioned = True
+
+
+class HastyDiary(SharingDiary):
+    """Merges nothing."""
+
+    reconcile = Singleton.reconcile  # type: ignore[assignment]  # the default
+
+
+class IdleDiary(Diary):
+    """An entity that is stopped soon."""
+
+    idle_after_s: ClassVar[float | None] = 0.5
+
+
+DIARIES = (Diary, SharingDiary, HastyDiary, IdleDiary)
+
+
 class Episodes:
-    """Plays episodes in a cluster without faults, whose nodes export `factory(Diary, cues)`. Each returns the words that must remain."""
+    """Plays episodes in a cluster without faults, whose nodes export the `DIARIES` with the `cues`. Each returns the words that must remain."""
 
     def __init__(self, context: RunContext, cues: Cues) -> None:
         self._context = context
@@ -94,41 +126,43 @@ class Episodes:
         self._diary = Name(Diary, "")  # each episode has its own
         self._broken: list[str] = []  # promises of the present episode
 
-    def chosen(self) -> list[Callable[[], Awaitable[list[str]]]]:
-        """Return the episodes of this run. There are none unless the cluster can spare any one node."""
+    def chosen(self) -> list[tuple[Episode, type[Diary]]]:
+        """Return the episodes of this run, with their diaries. There are none unless the cluster can spare any one node."""
         sim, stream = self._sim, self._context.stream
         if len(sim.names if sim.has_database else sim.voters()) < 3:
             return []
-        common = (
-            self.merged,
-            self.refused,
-            self.unused,
-            self.contained,
-            self.doubted,
-            self.busy,
-            self.unanswered,
-        )
-        return [
-            *stream.sample(common, PLAYED),
-            *([self.unlinked] if sim.has_database else []),
-            *([self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []),
-            *([self.expired] if stream.chance(EXPIRY_CHANCE) else []),
+        brief: list[tuple[Episode, type[Diary]]] = [
+            (self.merged, Diary),
+            (self.merged, SharingDiary),
+            (self.dropped, HastyDiary),
+            (self.forwarded, Diary),
+            (self.orphaned, Diary),
+            (self.unused, SharingDiary),
         ]
+        chosen: list[tuple[Episode, type[Diary]]] = [(self.doubted, Diary), (self.unsaved, IdleDiary)]
+        long = stream.sample((self.refused, self.unused, self.contained, self.busy, self.unanswered), LONG)
+        long += [self.unlinked] if sim.has_database else []
+        long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
+        long += [self.expired] if stream.chance(EXPIRY_CHANCE) else []
+        return chosen + stream.sample(brief, BRIEF) + [(episode, Diary) for episode in long]
 
-    async def play(self, episode: Callable[[], Awaitable[list[str]]]) -> None:
+    async def play(self, episode: Episode, kind: type[Diary]) -> None:
         """Record the result with f "episode"."""
-        sim, name = self._sim, episode.__name__
-        self._diary, self._broken = Name(Diary, f"diary/{name}"), []
+        sim, name = self._sim, f"{episode.__name__}/{kind.__name__}"
+        self._diary, self._cues.diary, self._broken = Name(kind, name), name, []
         await self._promise("all nodes are members", self._is_whole)
         expected = await episode()
         sim.heal()
         await self._promise("all nodes are members again", self._is_whole)
         await self._promise("nothing is parked", lambda: not any(map(self._parked, sim.names)))
-        self._cues.reconcile = self._cues.terminate = None
-        words = await self._call(sim.names[0], Diary.read)
-        self._context.note(
-            "witness", "episode", name, {"words": words, "expected": expected, "broken": self._broken}
-        )
+        await sim.run_for(BRIEF_S)  # a partition takes a state in before its object merges it
+        self._cues.hand_over = self._cues.reconcile = self._cues.terminate = None
+        result = {
+            "words": await self._call(sim.names[0], Diary.read),
+            "expected": expected,
+            "broken": self._broken,
+        }
+        self._context.note("witness", "episode", name, result)
 
     # -- an owner is cut off -------------------------------------------------------------------------------
 
@@ -136,7 +170,9 @@ class Episodes:
         """The next owner merges the parked state. A process of the absent node gets its name back."""
         absent, other = await self._begin()
         node = self._sim.node(absent)
-        registering = node.registry.register(SEAT, node.spawn(owner), on_lost="regain", timeout_s=CALL_S)
+        registering = node.registry.register(
+            f"seat/{self._diary.key}", node.spawn(owner), on_lost="regain", timeout_s=CALL_S
+        )
         lost = await self._sim.start(absent, registering)
         await self._replace(absent, other)
         self._sim.heal()
@@ -145,6 +181,18 @@ class Episodes:
             lambda: any(one.pid == lost.pid and one.fence > lost.fence for one in node.registry.claims()),
         )
         return [FIRST, SECOND]
+
+    async def dropped(self) -> list[str]:
+        """The class has no `reconcile`, so the state of the next owner stands."""
+        await self._replace(*await self._begin())
+        return [SECOND]
+
+    async def unsaved(self) -> list[str]:
+        """The last save of an idle entity is lost, and its node is cut off for a moment."""
+        self._cues.hand_over, cut = self._cut_once()
+        source, _ = await self._begin()
+        await self._lose_what_was_sent(source, cut)
+        return [FIRST]
 
     async def refused(self) -> list[str]:
         """`reconcile` raises after it has merged, until the state is set aside."""
@@ -175,15 +223,9 @@ class Episodes:
 
     async def contained(self) -> list[str]:
         """The second owner is cut off as it merges the state of the first. So the third one is offered that state twice."""
-        sim, merging = self._sim, list[str]()
-
-        def cut_off(node: str) -> None:
-            self._cues.reconcile = None
-            merging.append(sim.short(node))
-            sim.isolate(merging[0])
-
+        sim = self._sim
         await self._replace(*await self._begin())
-        self._cues.reconcile = cut_off
+        self._cues.reconcile, merging = self._cut_once()
         sim.heal()
         await self._promise("the parked state is offered", lambda: bool(merging))
         await self._call(self._other_than(*merging), Diary.save, THIRD)
@@ -193,9 +235,7 @@ class Episodes:
     async def diskless(self) -> list[str]:
         """A node without a disk stops with the parked state of a singleton that is paused."""
         sim, (other, *_, absent) = self._sim, self._sim.names
-        await self._call(other, Diary.read)
-        await self._move(absent)
-        await self._begin()
+        await self._begin(absent)
         singletons = sim.node(other).singletons
         sim.isolate(absent)
         await sim.start(other, singletons.pause(self._diary, timeout_s=CALL_S))
@@ -212,23 +252,46 @@ class Episodes:
 
     async def doubted(self) -> list[str]:
         """The commit of a move is lost, and its sender is cut off for a moment."""
-        sim, (source, target) = self._sim, await self._begin()
-
-        def cut_off(node: str) -> None:
-            self._cues.terminate = None
-            sim.isolate(source)
-            cut.set_result(None)
-
-        cut, self._cues.terminate = sim.loop.create_future(), cut_off
+        source, target = await self._begin()
+        self._cues.terminate, cut = self._cut_once()
         await self._ask_to_move(target)
-        await cut
-        await sim.run_for(BRIEF_S)
-        for other in sim.names:
-            if other != source:
-                sim.reset(source, other)
-        sim.heal()
+        await self._lose_what_was_sent(source, cut)
         await self._arrival(target)
         return [FIRST]
+
+    async def orphaned(self) -> list[str]:
+        """The target of a move loses its session while `terminate` runs."""
+        source, target = await self._begin()
+        fence = self._fence(source)
+
+        async def outlast(node: str) -> None:
+            self._cues.terminate = None
+            self._sim.isolate(target)
+            members = self._sim.node(source).singletons.members
+            await self._promise("the session ends", lambda: len(members()) < len(self._sim.names))
+
+        self._cues.terminate = outlast
+        await self._ask_to_move(target, source)
+        await self._promise("it goes on", lambda: self._fence(source) > fence)
+        return [FIRST]
+
+    async def forwarded(self) -> list[str]:
+        """The link over which a call has followed its singleton is lost before the caller's flush has passed."""
+        sim, (source, target) = self._sim, await self._begin()
+        caller = self._other_than(source, target)
+        await self._call(caller, Diary.read)
+        lingering = sim.start(source, self._calling(source, Diary.linger, BRIEF_S / 2))
+        await sim.run_for(0.1)
+        saving = sim.start(caller, self._calling(caller, Diary.save, SECOND))
+        await sim.run_for(0.1)
+        self._cues.terminate = lambda _: sim.hold(caller, source, one_way=True)
+        await self._move(target)
+        self._cues.terminate = None
+        sim.reset(source, target)
+        await sim.run_for(0.1)
+        sim.heal()
+        await asyncio.gather(lingering, saving)
+        return [FIRST, SECOND]
 
     async def busy(self) -> list[str]:
         """A message takes longer than a move waits. It is not cancelled, and the singleton moves afterwards."""
@@ -242,7 +305,7 @@ class Episodes:
 
     async def unanswered(self) -> list[str]:
         """The singleton moves to a node that one of its callers cannot reach."""
-        source, target = await self._begin()
+        source, target = await self._begin(self._sim.leader())  # so that the cut costs no session
         caller = self._other_than(source, target)
         await self._call(caller, Diary.read)
         self._sim.cut(caller, target)
@@ -261,8 +324,11 @@ class Episodes:
 
     # -- steps ---------------------------------------------------------------------------------------------
 
-    async def _begin(self) -> tuple[str, str]:
-        """Give the diary its first word. Returns its owner, and another node."""
+    async def _begin(self, on: str | None = None) -> tuple[str, str]:
+        """Give the diary its first word, `on` a node or wherever it starts. Returns its owner, and another node."""
+        if on is not None:
+            await self._call(on, Diary.read)
+            await self._move(on)
         first = self._sim.short(await self._call(self._sim.names[0], Diary.remember, FIRST))
         return first, self._other_than(first)
 
@@ -271,13 +337,33 @@ class Episodes:
         self._sim.isolate(absent)
         await self._call(other, Diary.save, SECOND)
 
+    def _cut_once(self) -> tuple[Cue, list[str]]:
+        """Return a cue that cuts its node off the first time, and the list to which it adds that node."""
+        cut: list[str] = []
+
+        def cue(node: str) -> None:
+            if not cut:
+                cut.append(self._sim.short(node))
+                self._sim.isolate(cut[0])
+
+        return cue, cut
+
+    async def _lose_what_was_sent(self, source: str, cut: list[str]) -> None:
+        await self._promise("the hook is called", lambda: bool(cut))
+        await self._sim.run_for(BRIEF_S)
+        for other in self._sim.names:
+            if other != source:
+                self._sim.reset(source, other)
+        self._sim.heal()
+
     async def _move(self, target: str) -> None:
         await self._ask_to_move(target)
         await self._arrival(target)
 
-    async def _ask_to_move(self, target: str) -> None:
-        singletons = self._sim.node(target).singletons
-        await self._sim.start(target, singletons.move(self._diary, self._sim.full(target), timeout_s=CALL_S))
+    async def _ask_to_move(self, target: str, asker: str | None = None) -> None:
+        asker = asker or target
+        singletons = self._sim.node(asker).singletons
+        await self._sim.start(asker, singletons.move(self._diary, self._sim.full(target), timeout_s=CALL_S))
 
     async def _arrival(self, target: str) -> None:
         await self._promise("it moves", lambda: self._owner(target) == self._sim.full(target))
@@ -286,7 +372,11 @@ class Episodes:
         return await self._sim.start(node, self._calling(node, method, *args))
 
     async def _calling(self, node: str, method: Callable[..., Any], *args: object) -> Any:
-        ref = await self._sim.node(node).singleton(self._diary, timeout_s=CALL_S)
+        here, diary = self._sim.node(node), self._diary
+        is_entity = diary.kind is IdleDiary
+        ref = (
+            here.entity(diary.kind, diary.key) if is_entity else await here.singleton(diary, timeout_s=CALL_S)
+        )
         return await ref.within(CALL_S).call(method, *args)
 
     async def _promise(self, text: str, kept: Callable[[], bool]) -> None:
@@ -295,7 +385,7 @@ class Episodes:
             if self._sim.now >= until_s:
                 self._broken.append(text)
                 return
-            await self._sim.run_for(0.25)
+            await self._sim.run_for(0.1)
 
     def _other_than(self, *names: str) -> str:
         return self._context.stream.choice([name for name in self._sim.names if name not in names])
@@ -303,6 +393,10 @@ class Episodes:
     def _owner(self, asked: str) -> str | None:
         status = self._sim.node(asked).singletons.status_of(self._diary)
         return None if status is None else status.owner
+
+    def _fence(self, asked: str) -> int:
+        status = self._sim.node(asked).singletons.status_of(self._diary)
+        return 0 if status is None else status.fence
 
     def _parked(self, name: str) -> int:
         return self._sim.node(name).singletons.parked()

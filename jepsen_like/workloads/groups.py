@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from quorate.core import GenServer, NoProcess, NotConnected, Ref
+from quorate.core import Exit, GenServer, NoProcess, NotConnected, Ref
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
@@ -39,7 +39,8 @@ GROUPS = tuple(f"group/{number}" for number in range(3))
 NAMES = tuple(f"name/{number}" for number in range(4))
 SETTLE_S = 10.0  # after the heal, for all nodes to agree
 
-MERGE_S = 0.5  # so that a winner sometimes ends, or is cut off, in the middle of a merge
+MERGE_S = 0.5  # so that faults strike in the middle of a merge
+QUITS = 0.25  # the share of the merges in which the winner ends
 ARRIVE_S = 1.0  # for the last messages
 LAST = 10**9  # the number of the messages that are published after the heal
 
@@ -66,6 +67,10 @@ class Collector(GenServer):
         """Return all items."""
         return sorted(self.items)
 
+    def quit(self) -> None:
+        """Exit without a reply."""
+        raise Exit("as planned")
+
     def handle_info(self, message: Any) -> None:
         if isinstance(message, tuple):
             group, publisher, number = message
@@ -76,8 +81,10 @@ class Collector(GenServer):
 
 
 async def merge(context: RunContext, loser: Ref[Collector], winner: Ref[Collector]) -> None:
-    """Give the loser's items to the winner."""
+    """Give the loser's items to the winner, unless that is ended on purpose first."""
     items = await loser.call(Collector.read)
+    if context.stream.chance(QUITS):
+        await winner.call(Collector.quit)
     await context.sleep(MERGE_S)
     await winner.call(Collector.add, items)
 

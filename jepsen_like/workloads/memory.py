@@ -2,7 +2,7 @@
 
 A notebook keeps its ids only in memory. It sometimes fails to take over, and may take some time to reconcile. Nodes are
 cut off and paused, but their processes do not die. So after all moves, lost sessions and failed starts, each
-acknowledged id must be in its notebook exactly once at the end. A simulated run ends with a few `Episodes`.
+acknowledged id must be in its notebook exactly once at the end. A simulated run ends with some `Episodes`.
 """
 
 from typing import Any, ClassVar
@@ -11,12 +11,14 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict
 from quorate.registry import Parked, factory
 
+from .base import on_all
 from .context import RunContext
-from .episodes import Cues, Diary, Episodes, check_episodes
+from .episodes import DIARIES, Cues, Episodes, check_episodes
 from .singletons import KEYS, PADDING, Ledger, SingletonsWorkload
 
 FAILURES = 0.1  # the share of starts that fail
-SETTLE_S = 70.0  # after the heal, until the states of cut-off owners are reconciled
+PARK_S = 10.0  # after the heal, until the states of cut-off owners are parked
+SETTLE_S = 70.0  # and reconciled, at most
 
 
 class Notebook(Ledger):
@@ -60,15 +62,21 @@ class MemoryWorkload(SingletonsWorkload):
     def __init__(self) -> None:
         super().__init__()
         self._cues = Cues()
-        self.exports = (*self.exports, factory(Diary, self._cues))
+        self.exports = (*self.exports, *(factory(kind, self._cues) for kind in DIARIES))
 
     async def settle(self, context: RunContext) -> None:
-        await context.sleep(SETTLE_S)
+        until_s = context.now + SETTLE_S
+        await context.sleep(PARK_S)
+        while any((await on_all(context, self._parked)).values()) and context.now < until_s:
+            await context.sleep(1.0)
         await super().settle(context)
         if not context.real:
             episodes = Episodes(context, self._cues)
-            for episode in episodes.chosen():
-                await episodes.play(episode)
+            for episode, kind in episodes.chosen():
+                await episodes.play(episode, kind)
+
+    async def _parked(self, context: RunContext, node: str) -> int:
+        return context.node(node).singletons.parked()
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         verdicts, windows = super().check(context)

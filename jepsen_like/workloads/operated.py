@@ -35,7 +35,7 @@ from .singletons import CALL_S, READY_S, Ledger, LedgerInHalves
 DRAFTS = ("draft/0", "draft/1", "draft/2")
 SLOW = ("ledger/2", "ledger/3")
 CHORES = "chores"
-REMOVALS = 0.06  # their share of the operations on drafts
+REMOVALS = 0.1  # their share of the operations on drafts
 SHARES = {"run": 0.1, "deploy": 0.012, "stall": 0.012, "hang": 0.008}  # of the other operations
 DEADLINES_S = (0.5, 3.0, 14.0)  # of a drain
 HANG_S = 14.0  # longer than a node waits when it stops

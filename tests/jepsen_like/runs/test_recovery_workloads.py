@@ -13,7 +13,15 @@ from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.workloads import PlannedOp, SimContext
-from quorate.jepsen_like.workloads.episodes import Cues, Diary, Episodes, check_episodes
+from quorate.jepsen_like.workloads.episodes import (
+    Cues,
+    Diary,
+    Episodes,
+    HastyDiary,
+    IdleDiary,
+    SharingDiary,
+    check_episodes,
+)
 from quorate.jepsen_like.workloads.operated import DRAFTS, SLOW, check_chores, check_drafts
 from quorate.jepsen_like.workloads.stores import Database
 from quorate.registry.states.port import Changes, Fence
@@ -92,29 +100,39 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("episode", "mark"),
+    ("episode", "kind", "mark"),
     [
-        ("merged", "names: a lost name is regained"),
-        ("refused", "custody: the owner has refused a parked state"),
-        ("expired", "custody: a missing state has expired"),
-        ("unused", "custody: an unused owner begins again with a parked state"),
-        ("contained", "custody: an offered state contains one that the owner has"),
-        ("diskless", "custody: a node without a disk saves a parked state before it stops"),
-        ("doubted", "singletons: a move in doubt has not happened, and the owner has a new fence"),
-        ("busy", "singletons: a message or a job outlasts a hand-over"),
-        ("unanswered", "routing: a route gives up a flush without a reply"),
-        ("unlinked", "singletons: a move goes through the store"),
+        ("merged", Diary, "names: a lost name is regained"),
+        ("merged", SharingDiary, "partitions: a state that was left waits for reconcile"),
+        ("unused", SharingDiary, "partitions: a state that was left is saved by a later owner"),
+        (
+            "dropped",
+            HastyDiary,
+            "partitions: a state that was left is dropped, because the object was used since",
+        ),
+        ("unsaved", IdleDiary, "entities: an idle entity goes on, because its state is not saved"),
+        ("orphaned", Diary, "singletons: the store has refused the commit of a move"),
+        ("forwarded", Diary, "routing: forwarded messages may be lost with a link"),
+        ("refused", Diary, "custody: the owner has refused a parked state"),
+        ("expired", Diary, "custody: a missing state has expired"),
+        ("unused", Diary, "custody: an unused owner begins again with a parked state"),
+        ("contained", Diary, "custody: an offered state contains one that the owner has"),
+        ("diskless", Diary, "custody: a node without a disk saves a parked state before it stops"),
+        ("doubted", Diary, "singletons: a move in doubt has not happened, and the owner has a new fence"),
+        ("busy", Diary, "singletons: a message or a job outlasts a hand-over"),
+        ("unanswered", Diary, "routing: a route gives up a flush without a reply"),
+        ("unlinked", Diary, "singletons: a move goes through the store"),
     ],
 )
-def test_an_episode_reaches_its_branch(episode: str, mark: str) -> None:
-    store = "sql" if episode in ("diskless", "unlinked") else "raft"
+def test_an_episode_reaches_its_branch(episode: str, kind: type[Diary], mark: str) -> None:
+    store = "sql" if episode in ("diskless", Diary, "unlinked") else "raft"
     cues, marks, history = Cues(), set[str](), History()
 
     async def main() -> None:
-        timing, exports = Timing(request_s=0.4), [factory(Diary, cues)]
+        timing, exports = Timing(request_s=0.4), [factory(kind, cues)]
         async with Simulation(nodes=3, store=store, timing=timing, exports=exports) as sim:
             episodes = Episodes(SimContext(sim, 0, history), cues)
-            await episodes.play(getattr(episodes, episode))
+            await episodes.play(getattr(episodes, episode), kind)
 
     with watching(lambda name, _: marks.add(name)):
         simulate(main)
