@@ -7,6 +7,9 @@ from quorate.jepsen_like.nemesis.fault import Fault, Moment
 from quorate.jepsen_like.simulation import Simulation
 from quorate.jepsen_like.simulation.loop import current_group
 
+SPARED_S = 3.0
+"""After a node was hit, a workload's moments there do not count for so long. They are frequent, and a second fault would hide the first."""
+
 
 @dataclass(frozen=True, slots=True)
 class Reached:
@@ -28,6 +31,7 @@ class Moments:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self._seen: set[str] = set()
+        self._spared_until_s: dict[str, float] = {}  # by node
         self._waiting: dict[asyncio.Future[Reached | None], _Waiter] = {}
 
     def reached(self, mark: str, is_library: bool) -> None:
@@ -38,10 +42,12 @@ class Moments:
         for future, waiter in self._waiting.items():
             moment = waiter.moment
             wanted = mark.startswith(moment.mark) if moment.mark else is_library
-            if wanted and not (moment.new and mark in self._seen):
+            spared = not is_library and self._sim.now < self._spared_until_s.get(group.name, 0.0)
+            if wanted and not spared and not (moment.new and mark in self._seen):
                 waiter.counted.add(mark)
                 if len(waiter.counted) == moment.nth and not future.done():
                     future.set_result(Reached(mark, group.name))
+                    self._spared_until_s[group.name] = self._sim.now + SPARED_S
         self._seen.add(mark)
 
     async def wait(self, moment: Moment) -> Reached | None:
