@@ -258,7 +258,8 @@ class StoredState:
     async def save(self) -> None:
         """Wait until all changes so far are durable, however long the store is away.
 
-        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved, and the process crashes. Raises `ClaimLost`, also after `retire`.
+        Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved, and the process crashes. Raises `ClaimLost`, also after `retire`;
+        and `RuntimeError` if a message has crashed or was cancelled with unsaved changes, so that the object is about to stop.
         """
         await self._saved()
         if self._retired is not None:
