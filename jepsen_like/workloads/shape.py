@@ -103,6 +103,11 @@ class Shape:
     idle_after_s: float | None = None
     padding_bytes: int = 0  # in the result of `hand_over`
 
+    @property
+    def may_start_from_parked(self) -> bool:
+        """Whether it parks states, and its next owner may leave it unused until they arrive."""
+        return self.hand_over is not None and (self.kind == "entity" or not (self.run or self.job))
+
     def __str__(self) -> str:
         parts = [f"{self.kind}, {'Durable' if self.durable else 'with checkpoints'}"]
         if self.idle_after_s is not None:
@@ -161,7 +166,7 @@ def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
         hand_over=hook(hands_over),
         reconcile=hook(hands_over and stream.chance(0.5)),
         terminate=hook(stream.chance(0.3)),
-        run=program(0.12),
+        run=program(0.6 if kind == "entity" and hands_over else 0.12),
         job=program(0.0 if kind == "entity" else 0.5 if durable else 0.2),
         reminder=reminder,
         task=task,

@@ -252,9 +252,7 @@ class ShapedWithCheckpoints(Shaped):
         await self._checkpoint(self._books())
 
     async def _save_first(self, change: int) -> None:
-        if self.shape.hand_over is not None and not (
-            self.shape.run or self.shape.job
-        ):  # these are never unused
+        if self.shape.may_start_from_parked:
             self._report_write(AHEAD)
         await self._checkpoint({side: [*changes, change] for side, changes in self._memory.items()})
         for side in self._memory:

@@ -1,6 +1,6 @@
 """The shapes workload: the seed also draws the classes of the singletons and entities (`shape.py`).
 
-A run has one class for each kind of object and each way to keep a state, and a few objects of each. Clients call them alone, in quick
+A run has a class for each kind of object and each way to keep a state, and a few objects of each. Clients call them alone, in quick
 succession or all together, with a key or without. Some calls time out or are cancelled. Objects are also shown, moved, paused and deleted
 from outside. Some faults are aimed at the steps of their methods.
 
@@ -19,6 +19,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache, partial
+from string import ascii_uppercase
 from typing import Any, get_args
 
 from quorate.core import CallError, Ref, RemoteError
@@ -45,19 +46,21 @@ from .context import Outcome, RunContext
 from .shape import METHODS, MOMENTS_S, RARE_METHODS, WRITES_S, Keeping, Kind, draw_shape, method_name
 from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, class_of
 
-CLASSES: dict[str, tuple[Kind, Keeping]] = {
-    f"Shape{letter}": both
-    for letter, both in zip("ABCDEFGHI", itertools.product(get_args(Kind), get_args(Keeping)), strict=True)
-}
-IN_PARTITION = 4  # objects of a class that has partitions; the others have one
+SORTS: list[tuple[Kind, Keeping]] = [
+    *itertools.product(get_args(Kind), get_args(Keeping)),
+    *[("entity", "hand_over")] * 2,
+]
+"""Entities that hand over have the most ways to stop, so a run has three such classes."""
+CLASSES = {f"Shape{letter}": sort for letter, sort in zip(ascii_uppercase, SORTS, strict=False)}
+IN_PARTITION = 3  # objects of a class that has partitions; the others have one
 RARE = 0.15  # the share of the calls that go to a method that raises or retires
 VISITS = ((0.3, 0.2), (1.0, 0.7), (1.0, 0.7), (1.0, 0.8))
 """How a run's calls are spread: the chances that a visit includes each further object of its class, and that a call is followed by another.
 
 With long visits, objects are left alone for longer than a takeover takes.
 """
-OTHERS = ("show",) * 10 + ("move",) * 4 + ("read", "read", "pause", "pause", "delete")
-OTHERS_SHARE = 0.3  # of the rate
+OTHERS = ("show",) * 8 + ("move",) * 4 + ("read", "read", "pause", "pause", "delete")
+OTHERS_SHARE = 0.25  # of the rate
 PATIENCES_S = (0.001, 0.05, 1.0, 1.0, 1.0, 5.0)
 CALL_S, SHOW_S, PAUSE_S = 2.0, 1.0, 0.3
 READY_S = 40.0  # after the heal, until an object can be read; failed starts are retried after up to 30 s
@@ -139,6 +142,13 @@ class ShapesWorkload(Workload):
     async def begin(self, context: RunContext) -> None:
         for kind in self.exports:
             context.note("witness", "shape", kind.__name__, str(kind.shape))
+        await context.on(context.nodes[0], self._start_entities)
+
+    async def _start_entities(self, context: RunContext, node: str) -> None:
+        """Have those entities run that work by themselves."""
+        keys = [key for key, kind in self._kinds.items() if kind.shape.kind == "entity" and kind.shape.run]
+        for key in keys:
+            context.node(node).entity(self._kinds[key], key).cast(Shaped.read)
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
         here, shape, f = context.node(node), self._kinds[op.key].shape, op.f
@@ -196,19 +206,23 @@ class ShapesWorkload(Workload):
             context.note("witness", "saved", op.key, changes)
 
     async def _show(self, context: RunContext, node: Node, op: PlannedOp) -> None:
-        """Look at the stored states of a class's entities. An owner may still replace a checkpoint of its own that has not returned."""
-        kind = self._kinds[op.key]
-        for key in keys_of(kind.__name__):
-            info = await node.entities(kind, timeout_s=SHOW_S).show(key)
+        """Look at the stored states of all entities that hand over, and of the one in `op`."""
+
+        async def show(key: str) -> None:
+            info = await node.entities(kind := self._kinds[key], timeout_s=SHOW_S).show(key)
             if info is not None and info.state and info.owner is not None:
-                debits = info.state["debits"]
+                debits, makers = info.state["debits"], self._witness.makers
                 changes = debits.values() if kind.shape.durable else debits
-                context.note(
-                    "witness",
-                    "saved",
-                    key,
-                    [one for one in changes if self._witness.makers[one] != info.owner],
-                )
+                # An owner may still replace a checkpoint of its own that has not returned.
+                context.note("witness", "saved", key, [one for one in changes if makers[one] != info.owner])
+
+        shapes = {key: kind.shape for key, kind in self._kinds.items()}
+        keys = [
+            key for key, one in shapes.items() if key == op.key or (one.kind == "entity" and one.hand_over)
+        ]
+        for error in await asyncio.gather(*map(show, keys), return_exceptions=True):
+            if error is not None:
+                raise error
 
     async def _move(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         kind, singletons = self._kinds[op.key], node.singletons
