@@ -159,8 +159,9 @@ class Shaped(Singleton[Any]):
         return None
 
     async def _in_background(self, what: str, program: Program) -> None:
-        with suppress(QuorateError):
-            await self._perform(program, self._begin(what, program))
+        change = self._begin(what, program)
+        with suppress(QuorateError, RuntimeError):  # see `StoredState.save`
+            await self._perform(program, change)
 
     async def _retire(self) -> None:
         context, value = self.witness.context, {"owner": self._owner, "guarded": self.shape.kind == "entity"}
