@@ -164,7 +164,7 @@ def head(queue: tuple[object, ...]) -> str | None:
 class Messages(World):
     """`a` is the first owner. `sender` sends `messages`, while the `changes` happen in this order. The faults are of the kinds in `troubles`.
 
-    A change is a "move" to another of the `hosts`, a "renewal", a "stop" after which any host takes over, or "any" of these.
+    A change is a "move" to another of the `hosts` or one "to b", a "renewal", a "stop" after which any host takes over, or "any" of these.
     With `steady`, the sender has had a reply before, so that its calls take the direct way. If it is `uninformed`, it hears
     nothing from the store and keeps its own links, and only has to see its calls end.
     """
@@ -397,8 +397,12 @@ class Messages(World):
             yield Step(f"the singleton on {node} stops", self.stop, node, optional=True)
         if change in ("renewal", "any"):
             yield Step(f"{node} renews its ownership", self.commit, node, node, optional=True)
-        for target in self.hosts if change in ("move", "any") else ():
-            if target != node and not state.ask(target, Host.is_dead):
+        for target in self.hosts:
+            if (
+                change in ("move", "any", f"to {target}")
+                and target != node
+                and not state.ask(target, Host.is_dead)
+            ):
                 yield Step(f"{node} commits a move to {target}", self.commit, node, target, optional=True)
 
     def record(self, state: State, node: str | None) -> None:
@@ -586,7 +590,7 @@ LARGE = [
     Messages(TWO_CALLS, faults=2, troubles=LINK, steady=True, goals=(DIRECT, TORN, REFUSED)),
     Messages(CAST_AND_CALL, hosts="abc", changes=("move", "any"), goals=(FORWARDED, RETURNED, DIRECT)),
     Messages(
-        CAST_AND_CALL, hosts="abc", changes=("move", "move"), faults=1, troubles=LINK, goals=(STRAY, TORN)
+        CAST_AND_CALL, hosts="abc", changes=("to b", "to c"), faults=1, troubles=LINK, goals=(STRAY, TORN)
     ),
     Messages(("call",), faults=1, goals=(FORWARDED, RETURNED, UNKNOWN, TORN)),
 ]
