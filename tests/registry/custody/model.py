@@ -449,9 +449,11 @@ class World:
     # The end
 
     def cut_off(self, me: Owner, interrupted: str = "") -> None:
-        """The lease is lost, and the state is parked."""
+        """The lease is lost, and the state is parked. Half a message is parked only for `reconcile`."""
         self.owner = self.late = None
-        if not self._awaits_state(me):
+        if interrupted and not self.reconciles:
+            self.crashed |= me.unsaved
+        elif not self._awaits_state(me):
             self._keep(me, replace(self._parked(me), interrupted=bool(interrupted)))
 
     def crash(self, me: Owner, disk: str = "works") -> None:
