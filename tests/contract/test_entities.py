@@ -52,6 +52,15 @@ class Chat(quorate.Durable, name="chat"):
         return len(self.state["lines"])
 
 
+@pytest.fixture
+def brief_chats(monkeypatch):
+    monkeypatch.setattr(Chat, "idle_after_s", 2.0)
+
+
+briefly_idle = pytest.mark.usefixtures("brief_chats")
+IDLE_AGAIN_S = 5.0  # after which such a chat has stopped
+
+
 class Listing(Database):
     async def entity_keys(self, owner):
         await self._reach()
@@ -94,6 +103,7 @@ async def listed(entities, prefix=""):
 
 
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
+@briefly_idle
 def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     async def story(sim, node):
         chats = node.entities(Chat)
@@ -110,7 +120,7 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
         assert running.running
         assert running.fence >= node.singletons.status_of(node.singletons.partition_of(Chat, "user-1")).fence
 
-        await asyncio.sleep(45)
+        await asyncio.sleep(IDLE_AGAIN_S)
         starts = Chat.starts
         assert await listed(chats) == sorted(stored, key=repr)
         assert (await chats.count(), await chats.count("user-")) == (len(stored), 2)
@@ -127,6 +137,7 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     on_client(story, Chat, states=states() if callable(states) else states)
 
 
+@briefly_idle
 def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
     monkeypatch.setattr("quorate.registry.entities.catalog.PAGE_KEYS", 2)
     monkeypatch.setattr("quorate.registry.entities.catalog.AT_ONCE", 2)
@@ -136,7 +147,7 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
         keys = [key for key in range(15_000) if node.singletons.partition_of(Chat, key).number == 5]
         for index, key in enumerate(keys):
             await node.entity(Chat, key).call(Chat.say if index % 2 else Chat.save, "hello")
-        await asyncio.sleep(45)
+        await asyncio.sleep(IDLE_AGAIN_S)
         assert len(keys) > 8
         assert await listed(node.entities(Chat)) == sorted(keys, key=repr)
         assert await node.entities(Chat).count() == len(keys)
@@ -211,6 +222,7 @@ def test_each_gives_all_results_and_errors_with_bounded_concurrency():
 
 
 @pytest.mark.parametrize("states", [None, Listing])
+@briefly_idle
 def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_meanwhile(states):
     async def story(sim, node):
         chats = node.entities(Chat, concurrency=1)
@@ -220,7 +232,7 @@ def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_m
             await node.entity(Chat, key).call(Chat.say, "hello")
         await node.entity(Chat, saved).call(Chat.save, "x")
         await node.entity(Chat, reminded).call(Chat.remind)
-        await asyncio.sleep(45)
+        await asyncio.sleep(IDLE_AGAIN_S)
         results = chats.each(Chat.length)
         found = [await anext(results)]
         assert await chats.delete(idle)
@@ -235,6 +247,7 @@ def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_m
 
 
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
+@briefly_idle
 def test_an_emptied_state_leaves_no_version_behind_and_gets_it_back_with_the_next_change(states):
     async def story(sim, node):
         chats = node.entities(Chat)
@@ -242,7 +255,7 @@ def test_an_emptied_state_leaves_no_version_behind_and_gets_it_back_with_the_nex
             await node.entity(Chat, key).call(Chat.say, "hello")
             await node.entity(Chat, key).call(Chat.forget)
         await node.entity(Chat, "refilled").call(Chat.say, "again")
-        await asyncio.sleep(45)
+        await asyncio.sleep(IDLE_AGAIN_S)
         assert (await listed(chats), await chats.show("emptied")) == (["refilled"], None)
         assert (await chats.show("refilled")).version == 3
 
@@ -369,6 +382,7 @@ def test_stored_entities_are_listed_while_no_node_exports_their_class():
 
 
 @pytest.mark.parametrize("runs", [True, False])
+@briefly_idle
 def test_a_deletion_takes_its_turn_among_the_messages(runs):
     async def story(sim, node):
         chats, chat = node.entities(Chat), node.entity(Chat, "x")
@@ -379,7 +393,7 @@ def test_a_deletion_takes_its_turn_among_the_messages(runs):
             chat.cast(Chat.length, 1.0)
             chat.cast(Chat.say, "before")
         else:
-            await asyncio.sleep(45)
+            await asyncio.sleep(IDLE_AGAIN_S)
         assert await asyncio.gather(chats.delete("x"), chat.call(Chat.say, "after")) == [True, None]
         after = await chats.show("x")
         assert (after.state["lines"], after.reminders) == ({0: "after"}, {})
@@ -389,13 +403,14 @@ def test_a_deletion_takes_its_turn_among_the_messages(runs):
 
 
 @pytest.mark.parametrize("trouble", ["move", "crash"])
+@briefly_idle
 def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(trouble):
     database = Listing()
 
     async def story(sim, node):
         chats = node.entities(Chat, timeout_s=30)
         await node.entity(Chat, "x").call(Chat.say, "old")
-        await asyncio.sleep(45)
+        await asyncio.sleep(IDLE_AGAIN_S)
         owner, database.down = sim.short((await chats.show("x")).owner), True
         deleting = asyncio.ensure_future(chats.delete("x"))
         await asyncio.sleep(0.5)

@@ -76,6 +76,7 @@ def test_the_collector_of_a_free_threaded_build_is_left_alone(
 
     async def main() -> None:
         (a,) = await names("a")
+        gc.unfreeze()  # or the count would fall whenever an object of an earlier test is freed
         before = settings()
         async with node(a):
             assert (settings() == before) == (pretended or "t" in sys.abiflags)

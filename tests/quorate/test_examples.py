@@ -284,23 +284,19 @@ def test_users_of_the_chat_talk_in_rooms(chats: ExitStack) -> None:
     assert bob.next() == "* open: #tea"
 
 
-@pytest.mark.parametrize("end", ["closed", "broken off", "crashed"])
-def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(
-    chats: ExitStack, end: str
-) -> None:
+def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(chats: ExitStack) -> None:
     chat = Chat("a", chat_ports(), chats)
-    ada, bob, carl = chat.user("ada"), chat.user("bob"), chat.user("carl")
+    closes, breaks, crashes, bob, carl = map(chat.user, ("ada", "eve", "max", "bob", "carl"))
     bob.sees("is now carl")
-    match end:
-        case "closed":
-            ada.socket.shutdown(socket.SHUT_WR)
-        case "broken off":
-            ada.break_off()
-        case _:
-            ada.types("x" * 70_000)  # longer than a line may be
-    assert bob.next() == "* ada is gone"
-    bob.types("and we go on")
-    assert carl.sees("bob: ") == "bob: and we go on"
+    for nick, end in {
+        "ada": lambda: closes.socket.shutdown(socket.SHUT_WR),
+        "eve": breaks.break_off,
+        "max": lambda: crashes.types("x" * 70_000),  # longer than a line may be
+    }.items():
+        end()
+        assert bob.next() == f"* {nick} is gone"
+        bob.types(f"on without {nick}")
+        assert carl.sees("bob: ") == f"bob: on without {nick}"
 
 
 def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_dies(chats: ExitStack) -> None:

@@ -63,14 +63,16 @@ def test_what_ends_with_its_ownership_does_not_cost_its_state(fault: str, ends: 
                 await sim.run_for(0.5)
             if fault == "move":
                 await sim.node(other).singletons.move("x", sim.full(other))
-                await sim.run_for(40.0)
+                async with asyncio.timeout(60):
+                    while sim.node(other).singletons.status()[0].owner != sim.full(other):
+                        await sim.run_for(0.5)
             elif fault == "cut":
                 sim.isolate(owner)
                 await sim.run_for(8.0)
                 sim.heal()
             else:
                 sim.pause(owner, 8.0, after=4)
-            await sim.run_for(20.0)
+            await sim.run_for(20.0 if fault == "pause" else 10.0)
             again = await sim.node(other).singleton(quorate.Name(Counter, "x"))
             assert await again.call(Counter.add, 0) == 10
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import signal
 from contextlib import ExitStack
@@ -13,6 +14,7 @@ from quorate.cli.failures import DONE
 from quorate.core import RealEntropy, RealNetwork
 from tests.ports import free_ports
 
+from .blocking.programs import until
 from .node_in_thread import COOKIE
 from .test_serving import LEDGER, serving
 
@@ -40,9 +42,11 @@ class Cluster:
         return json.loads(self._capsys.readouterr().out)
 
     def wait_for_votes(self):
-        for letter in self.names:
-            while self.ask(letter, "status")["store"]["role"] not in ("leader", "follower"):
-                pass
+        until(
+            lambda: all(
+                self.ask(one, "status")["store"]["role"] in ("leader", "follower") for one in self.names
+            )
+        )
 
     def singletons(self, letter):
         return [one["name"] for one in self.ask(letter, "singletons")]
@@ -50,6 +54,8 @@ class Cluster:
     def signal(self, letters, number):
         for letter in letters:
             self.nodes[letter].process.send_signal(number)
+            if number == signal.SIGSTOP:
+                os.waitpid(self.nodes[letter].process.pid, os.WUNTRACED)
 
 
 @pytest.fixture

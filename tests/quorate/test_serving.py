@@ -24,6 +24,7 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.core.runtime.real import RealClock
 from tests.ports import free_ports
 
+from .blocking.programs import until
 from .node_in_thread import COOKIE
 
 LEDGER = """
@@ -103,17 +104,14 @@ def test_a_node_alone_answers_and_ends_with_0_at_sigterm(
         assert node.events() == ["started", "leader", "session_opened", "draining", "drained", "stopped"]
 
 
-def test_a_node_listens_where_it_is_told(names: list[str], tmp_path: Path) -> None:
+def test_a_node_listens_where_it_is_told_and_ctrl_c_ends_it_with_130_and_without_a_traceback(
+    names: list[str], tmp_path: Path
+) -> None:
     port = names[0].rpartition(":")[2]
     name = f"a@localhost.invalid:{port}"
     with serving("--name", name, "--listen-host", "127.0.0.1", cwd=tmp_path) as node:
         node.until("started")
         assert main(["status", "--node", f"127.0.0.1:{port}"]) == DONE
-
-
-def test_ctrl_c_ends_a_node_with_130_and_without_a_traceback(names: list[str], tmp_path: Path) -> None:
-    with serving("--name", names[0], cwd=tmp_path) as node:
-        node.until("started")
         assert node.end(signal.SIGINT) == (INTERRUPTED, "")
         assert node.events()[-1] == "stopped" and "draining" not in node.events()
 
@@ -136,69 +134,60 @@ SHOP = """
 import quorate
 
 class Till(quorate.GenServer):
-    def __init__(self):
-        self.process.register("till")
+    def __init__(self, name):
+        self.process.register(name)
+        self.file = name
     def terminate(self, reason):
-        open("closed", "w").write(str(reason))
+        open(self.file, "w").write(str(reason))
 
 class Shop(quorate.Application):
     async def start(self, node):
-        return await node.start(Till)
+        return await node.start(Till, type(self).__name__)
+
+class Kiosk(Shop):
+    pass
 
 class Ruin(quorate.Application):
     async def start(self, node):
         raise OSError("no such till")
 
-named = Shop()
+named = Kiosk()
 """
 
 
-@pytest.mark.parametrize("which", ["Shop", "named"])
 def test_applications_run_while_the_node_does(
-    names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], which: str
+    names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
-    with serving("--name", names[0], "--application", f"shop:{which}", cwd=tmp_path) as node:
+    applications, tills = ("--application", "shop:Shop", "--application", "shop:named"), ("Shop", "Kiosk")
+    with serving("--name", names[0], *applications, cwd=tmp_path) as node:
         node.until("started")
-        assert main(["process", "till", "--json", "--node", names[0]]) == DONE
-        assert json.loads(capsys.readouterr().out)["kind"] == "Till"
+        for till in tills:
+            assert main(["process", till, "--json", "--node", names[0]]) == DONE
+            assert json.loads(capsys.readouterr().out)["kind"] == "Till"
         assert node.end(signal.SIGTERM) == (DONE, "")
-        assert (tmp_path / "closed").read_text() == "shutdown"
+        assert [(tmp_path / till).read_text() for till in tills] == ["shutdown"] * 2
 
 
-@pytest.mark.parametrize(
-    ("which", "code", "complaint"),
-    [
-        ("shop:Ruin", FAILED, "the application 'Ruin' could not be started: OSError: no such till"),
-        ("shop:Till", USAGE, "is not an Application"),
-        ("shop:Shup", USAGE, "--application shop:Shup: shop has no 'Shup'"),
-    ],
-)
 def test_an_application_that_cannot_run_keeps_the_node_from_starting(
-    names: list[str], tmp_path: Path, which: str, code: int, complaint: str
+    names: list[str], tmp_path: Path
 ) -> None:
+    complaint = "application 'Ruin' could not be started: OSError: no such till"
     (tmp_path / "shop.py").write_text(SHOP)
-    with serving("--name", names[0], "--application", which, cwd=tmp_path) as node:
-        found, err = node.end()
-        *log, last = err.splitlines()
-        assert found == code and complaint in last
-        if which == "shop:Ruin":  # the log has the traceback
-            assert (
-                complaint.removeprefix("the ") in log[0]
-                and log[1].startswith("Traceback")
-                and 'shop.py", line' in err
-            )
-        else:
-            assert log == []
+    with serving("--name", names[0], "--application", "shop:Ruin", cwd=tmp_path) as node:
+        code, err = node.end()
+    *log, last = err.splitlines()
+    assert code == FAILED and f"the {complaint}" in last
+    assert complaint in log[0] and log[1].startswith("Traceback") and 'shop.py", line' in err
 
 
-def test_a_port_in_use_is_one_line(names: list[str], tmp_path: Path) -> None:
-    with serving("--name", names[0], cwd=tmp_path) as first:
-        first.until("started")
-        with serving("--name", names[0], cwd=tmp_path) as second:
-            code, err = second.end()
-            assert code == FAILED and err.count("\n") == 1 and names[0].partition("@")[2] in err
-            assert second.told[-1]["error"]["exit_code"] == FAILED
+def test_a_port_in_use_is_one_line(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        with serving("--name", f"a@{address}", cwd=tmp_path) as node:
+            code, err = node.end()
+    assert code == FAILED and err.count("\n") == 1 and address in err
+    assert node.told[-1]["error"]["exit_code"] == FAILED
 
 
 @pytest.mark.parametrize(
@@ -210,6 +199,11 @@ def test_a_port_in_use_is_one_line(names: list[str], tmp_path: Path) -> None:
         (["--name", "{a}", "--preset", "moon"], "unknown preset 'moon'"),
         (["--name", "{a}", "--export", "ledger:Ledgre"], "ledger has no 'Ledgre'"),
         (["--name", "{a}", "--export", "json:dumps"], "cannot be exported"),
+        (["--name", "{a}", "--application", "ledger:Ledger"], "is not an Application"),
+        (
+            ["--name", "{a}", "--application", "ledger:Shup"],
+            "--application ledger:Shup: ledger has no 'Shup'",
+        ),
         (["--name", "{a}", "--seed", "nowhere"], "has no port"),
         (["--name", "{a}", "--weight", "heavy"], "Invalid value"),
     ],
@@ -260,6 +254,13 @@ def test_three_nodes_are_a_cluster_that_the_command_commands(
         code = main([*command, "--json", "--node", names[1]])
         return code, capsys.readouterr().out
 
+    def intrude() -> tuple[int, int]:
+        """Start the first node on the directory of the second. Returns the exit code and the lines on stderr."""
+        code = main(["node", "--name", names[0], "--voters", voters, "--data-dir", str(tmp_path / "b")])
+        err = capsys.readouterr().err
+        assert str(tmp_path / "b") in err
+        return code, err.count("\n")
+
     with (
         serving(*arguments(names[0]), cwd=tmp_path) as a,
         serving(*arguments(names[1]), cwd=tmp_path) as b,
@@ -272,15 +273,11 @@ def test_three_nodes_are_a_cluster_that_the_command_commands(
         assert ask("names") == (DONE, "[]\n")
         assert ask("whereis", "billing/ledger")[0] == FAILED
         assert ask("move", "billing/ledger", names[1])[0] == FAILED
-        with serving(*arguments(names[0])[:-1], "b", cwd=tmp_path) as intruder:
-            code, err = intruder.end()
-            assert code == USAGE and err.count("\n") == 1, "the directory is in use"
+        assert intrude() == (USAGE, 1), "the directory is in use"
         code, out = ask("drain")
         assert code == DONE and json.loads(out) == {"handed_over": 0, "left": [], "ends": True}
         assert b.end()[0] == DONE and "drained" in b.events()
-        with serving(*arguments(names[0])[:-1], "b", cwd=tmp_path) as intruder:
-            code, err = intruder.end()
-            assert code == USAGE and err.count("\n") == 1, "the directory is another node's"
+        assert intrude() == (USAGE, 1), "the directory is another node's"
         assert a.end(signal.SIGTERM)[0] == DONE
         c.process.send_signal(signal.SIGTERM)
         code, err = c.end(signal.SIGTERM)
@@ -309,8 +306,13 @@ def test_a_cluster_grows_changes_its_voters_and_is_restored_from_a_backup(
     ):
         for node in (first, second, member):
             node.until("session_opened")
-        roles = [row["role"] for row in json.loads(ask("members", "--json"))]
-        assert roles == ["leader", "learner", "member"]
+        until(
+            lambda: (
+                [row["role"] for row in json.loads(ask("members", "--json"))]
+                == ["leader", "learner", "member"]
+            ),
+            lambda: ask("members"),
+        )
         assert "would be" in ask("members", "promote", b, "--dry-run")
         assert f"{b} now votes" in ask("members", "add", b)
         assert f"{b} no longer votes" in ask("members", "demote", b)

@@ -7,8 +7,7 @@ knows private parts of singletons.
 import asyncio
 import gc
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable
@@ -518,16 +517,6 @@ def limit_disk(monkeypatch: pytest.MonkeyPatch, disk: MemoryDisk, size_bytes: in
 
     monkeypatch.setattr(MemoryFile, "append", limited)
     return refused
-
-
-@contextmanager
-def only_new_objects() -> Iterator[None]:
-    """Hide what earlier tests have left from `tables_with`, which would take seconds to search it."""
-    gc.freeze()
-    try:
-        yield
-    finally:
-        gc.unfreeze()
 
 
 def tables_with(*keys: object) -> int:

@@ -237,14 +237,14 @@ def test_a_singleton_on_an_isolated_node_acts_once_during_the_partition_and_afte
             await sim.run_for(2.0)
             ref = await sim.node("n1").singleton(TICKER)
             old = sim.short(await ref.call(Ticker.where))
-            await sim.run_for(8.0)
+            await sim.run_for(1.0)
             sim.isolate(old)
             cut_at = sim.now
-            await sim.run_for(20.0)
-            during = {sim.short(node) for at, node, _ in Ticker.acts if at > cut_at + 15.0}
+            await sim.run_for(11.0)
+            during = {sim.short(node) for at, node, _ in Ticker.acts if at > cut_at + 8.0}
             assert len(during) == 1 and old not in during
             sim.heal()
-            await sim.run_for(20.0)
+            await sim.run_for(12.0)
             last = {(node, fence) for at, node, fence in Ticker.acts if at > sim.now - 2.0}
             assert len(last) == 1 and one_acts_at_a_time()
             assert sum(at > sim.now - 2.0 for at, _, _ in Ticker.acts) >= 36
@@ -266,12 +266,12 @@ def test_a_singleton_whose_node_is_paused_past_its_lease_does_not_act_when_it_wa
         async with Simulation(seed=seed, nodes=3, exports=[Ticker]) as sim:
             await sim.run_for(2.0)
             ref = await sim.node("n1").singleton(TICKER)
-            await sim.run_for(6.0)
+            await sim.run_for(1.0)
             old = sim.short(await ref.call(Ticker.where))
-            Ticker.hooks.append(lambda: sim.pause(old, 20.0))  # between its two steps
-            await sim.run_for(19.0)
+            Ticker.hooks.append(lambda: sim.pause(old, 10.0))  # between its two steps
+            await sim.run_for(9.0)
             assert sim.paused(old) and sim.short(Ticker.acts[-1][1]) != old
-            await sim.run_for(15.0)
+            await sim.run_for(8.0)
             assert one_acts_at_a_time() and sim.held_callbacks(old) > 0
 
     simulate(main)

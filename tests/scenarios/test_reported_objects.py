@@ -100,7 +100,7 @@ def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bo
             await last.wait()
             if trouble == "kill":
                 sim.kill(owner)
-            await sim.run_for(30)
+            await sim.run_for(20)  # a failover, and three periods
             assert begun == ([1, 2] if trouble == "none" else [1, 2, 2])
             assert await sim.node(other).entity(Plan, "ada").call(Plan.billed) == 2
 

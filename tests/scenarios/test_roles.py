@@ -204,7 +204,7 @@ async def test_a_singleton_that_is_cut_off_stops_first_and_is_reconciled(
     await sim.run_for(10)
     assert await ref.call(Count.add, 1) == 1
     sim.heal()
-    await sim.run_for(30)
+    await sim.run_for(12)
     assert await ref.call(Count.add, 0) == 8
     assert Count.ticks == sorted(Count.ticks) and len(set(Count.ticks)) > 1
 

@@ -90,7 +90,6 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
         async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
             node = await sim.up("n1")
             await node.entity(kind, "first").within(60).call(kind.add)
-            gc.unfreeze()
             before = living_objects()
             for key in range(count):
                 await node.entity(kind, key).call(kind.add)

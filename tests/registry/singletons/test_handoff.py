@@ -26,7 +26,6 @@ from tests.registry.support import (
     Messages,
     Singles,
     next_write,
-    only_new_objects,
     shrink,
     tables_with,
 )
@@ -516,7 +515,6 @@ def test_calls_under_way_to_a_node_that_dies_fail_with_unknown_outcome_and_later
     run(main())
 
 
-@only_new_objects()
 def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
     async def main() -> None:
         async with Singles("ab") as singles:
@@ -534,7 +532,6 @@ def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
     run(main())
 
 
-@only_new_objects()
 def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_pile_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

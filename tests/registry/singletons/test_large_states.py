@@ -26,7 +26,6 @@ from tests.registry.support import (
     Singles,
     limit_disk,
     next_write,
-    only_new_objects,
     shrink,
     tables_with,
     to_node,
@@ -372,7 +371,6 @@ def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: p
     run(main())
 
 
-@only_new_objects()
 def test_the_source_has_nothing_to_wait_for_after_the_singleton_is_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

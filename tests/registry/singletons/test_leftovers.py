@@ -15,7 +15,6 @@ from tests.registry.support import (
     MemoryDisk,
     Messages,
     Singles,
-    only_new_objects,
     shrink,
     tables_with,
 )
@@ -31,7 +30,6 @@ class Errand(quorate.Singleton[None]):
 
 
 @pytest.mark.parametrize("how", ["remove", "retire"])
-@only_new_objects()
 def test_a_removed_singleton_leaves_nothing_in_memory_and_its_references_stay_usable(how):
     async def main():
         async with cluster(Errand) as sim:

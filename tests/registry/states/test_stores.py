@@ -261,14 +261,16 @@ def test_a_late_batch_has_no_effect_once_its_write_was_repeated(monkeypatch: pyt
     run(main())
 
 
-def test_a_batch_in_postgres_waits_for_no_lock() -> None:
+def test_a_batch_in_postgres_waits_for_no_lock(address: str | None) -> None:
     """So the batches of two nodes cannot deadlock."""
+    if not str(address).startswith("postgres"):
+        pytest.skip("only PostgreSQL locks rows")
 
-    async def main(address: str) -> None:
+    async def main() -> None:
         async with opened(address) as store, AsyncExitStack() as stack:
             for owner in (b"a", b"b"):
                 await store.save(owner, b"", Fence(0, 1, 0), {})
-            other = await asyncpg.connect(address)
+            other = await asyncpg.connect(address, statement_cache_size=0)
             stack.push_async_callback(other.close)
             await other.execute("BEGIN; SELECT FROM quorate_fences WHERE owner = 'a' FOR UPDATE")
             writes = [
@@ -277,8 +279,7 @@ def test_a_batch_in_postgres_waits_for_no_lock() -> None:
             assert await cast("Any", store).save_all(writes) == [False, True]
             assert [await store.load(owner, b"") for owner in (b"a", b"b")] == [{}, {b"p": b"1"}]
 
-    with new_store("postgres") as address:
-        run(main(str(address)))
+    run(main())
 
 
 @pytest.mark.parametrize("value", [b"1", None], ids=["changed", "deleted"])

@@ -55,7 +55,7 @@ def test_another_cluster_is_refused_until_it_takes_over(entity, recorded):
                 await ledger.call(Ledger.read)
             assert database.fences == before
             await sim.node("n2").singletons.accept_state_store()
-            await sim.run_for(61)  # the longest pause between two starts
+            await sim.run_for(1 if entity else 61)  # a singleton pauses between two starts
             await ledger.call(Ledger.put, b=2)
             assert await ledger.call(Ledger.read) == {"a": 1, "b": 2}
 
