@@ -7,9 +7,16 @@ The rule, with `bound_s` of ten election timeouts and three session lifetimes:
 
 `dead_s` is longer if the cluster's sessions are short, because a session that follows a lost one is not.
 
+Faults seldom last as long as the bound. So if a node of an untouched majority has tried to write for `patience_s`, the probe
+holds the nemesis: no fault begins or ends, and the run goes on, until the write succeeds or the bound has passed. The next fault
+therefore cannot excuse a stall, and a write counts as a check even if the majority is left alone only briefly.
+
 A node is touched while a fault that names it is in progress, and whenever the voters have changed. A fault of a link names both ends, so untouched nodes can always
 reach each other. Clock faults do not count, since they stay within what the library tolerates. If no majority is untouched for
-so long, the rule does not apply.
+`settle_s` and `patience_s` together, the rule does not apply.
+
+A leader steps down for late replies only once within `LAG_MEMORY`, and then stays (`consensus/raft/leader.py`). So a fault that
+delays the replies to a leader touches all nodes, if that node had lost a leadership before the fault began.
 
 With the store in a database, the rule applies to each untouched node, and faults between nodes touch none.
 """
@@ -27,14 +34,17 @@ from quorate.jepsen_like.verdict import Verdict, judge
 LOOK_S = 0.1
 NO_FAULT = ("clock",)  # groups whose faults leave a node healthy
 NO_FAULT_IN_SQL = (*NO_FAULT, "partition", "link")
+DELAYS = ("link-slow-reader", "link-bandwidth", "link-latency", "cpu-slow")  # of the replies to a leader
 
 
 class MajorityProbe:
-    """Runs concurrently with the clients of one run. Only nodes that are untouched for half of the bound get writes."""
+    """Runs concurrently with the clients of one run. Only nodes that are untouched for `settle_s` get writes."""
 
     def __init__(self, sim: Simulation, nemesis: Nemesis, timing: Timing) -> None:
         self.bound_s = 10.0 * timing.election_s + 3.0 * timing.session_ttl_s
         self.dead_s = 10.0 * timing.election_s + 3.0 * timing.busy_ttl_s
+        self.settle_s = 2.0 * timing.election_s
+        self.patience_s = 5.0 * timing.election_s
         self._sim = sim
         self._nemesis = nemesis
         self._voters = sim.voters()
@@ -43,6 +53,10 @@ class MajorityProbe:
         self._worked_s = dict.fromkeys(sim.names, sim.now)  # when the node and its disk last worked
         self._synced = dict.fromkeys(sim.names, 0)  # how many syncs its disk has completed
         self._asking: dict[str, asyncio.Task[None]] = {}
+        self._waiting_s: dict[str, float] = {}  # since when it has tried to write without success
+        self._leadership: tuple[str, int] | None = None  # the leader and its term
+        self._deposed_s: dict[str, float] = {}  # when it first lost a leadership since it started
+        self._finishing = False
         self._checked = 0
         self._problems: dict[str, str] = {}  # by problem and node, so that each is reported once
 
@@ -53,14 +67,21 @@ class MajorityProbe:
                 self._look()
                 await self._sim.run_for(LOOK_S)
         finally:
+            self._nemesis.held = False
             for task in self._asking.values():
                 task.cancel()
 
+    async def finish(self) -> None:
+        """Keep the faults as they are, and wait until no write is stalled. `run` must be running."""
+        self._finishing = self._nemesis.held = True
+        while self._stalled():
+            await self._sim.run_for(LOOK_S)
+
     def verdict(self) -> Verdict | None:
         """Return the verdict, or None if the rule never applied."""
-        if not self._checked:
+        if not self._checked and not self._problems:
             return None
-        summary = f"{self._checked:,} checks of nodes in a majority that no fault had touched for {self.bound_s:g} s"
+        summary = f"{self._checked:,} writes of nodes in a majority that no fault touched, each due within {self.bound_s:g} s"
         return judge("majority", list(self._problems.values()), self._checked, summary)
 
     def _look(self) -> None:
@@ -74,6 +95,8 @@ class MajorityProbe:
             if SIM_KINDS[injury.fault.kind].group not in (NO_FAULT_IN_SQL if sim.has_database else NO_FAULT)
             for name in injury.nodes
         }
+        if self._lags_again():
+            touched = set(sim.names)
         for name in sim.names:
             if name in touched or not sim.ready(name) or sim.paused(name):
                 self._touched_s[name] = now
@@ -85,14 +108,39 @@ class MajorityProbe:
                 if synced != self._synced[name] or not disk.frozen_syncs():
                     self._worked_s[name] = now
                 self._synced[name] = synced
-        for name in self._untouched_majority(self.bound_s / 2.0):
+        settled = self._untouched_majority(self.settle_s)
+        self._waiting_s = {name: since_s for name, since_s in self._waiting_s.items() if name in settled}
+        for name in settled:
             if name not in self._asking or self._asking[name].done():
+                self._waiting_s.setdefault(name, now)
                 self._asking[name] = asyncio.create_task(self._ask(name), name=f"probe of {name}")
         for name in self._untouched_majority(self.bound_s):
-            self._checked += 1
             silent_s = now - self._served_s[name]
             if silent_s > self.bound_s:
                 self._tell(f"{name} writes", f"{name} has written nothing for {silent_s:.1f} s")
+        self._nemesis.held = self._finishing or self._stalled()
+
+    def _lags_again(self) -> bool:
+        """Whether a fault delays a leader that may have stepped down for a delay before, and so stays."""
+        sim, leader = self._sim, self._sim.leader()
+        leadership = None if leader is None else (leader, sim.node(leader).store.status().term)
+        if self._leadership is not None and self._leadership != leadership:
+            self._deposed_s.setdefault(self._leadership[0], sim.now)
+        self._leadership = leadership
+        self._deposed_s = {name: at_s for name, at_s in self._deposed_s.items() if sim.running(name)}
+        if sim.has_database or leader is None or leader not in self._deposed_s:
+            return False
+        return any(
+            injury.fault.kind in DELAYS
+            and leader in injury.nodes
+            and self._deposed_s[leader] < injury.began_s
+            for injury in self._nemesis.under_way
+        )
+
+    def _stalled(self) -> bool:
+        """Whether a write is overdue, and the verdict is still open."""
+        since_s = self._sim.now - self.patience_s
+        return not self._problems and any(began_s <= since_s for began_s in self._waiting_s.values())
 
     def _untouched_majority(self, for_s: float) -> Collection[str]:
         """Return the nodes that have been untouched for `for_s` seconds, if they are a majority."""
@@ -111,17 +159,22 @@ class MajorityProbe:
             store = sim.node(name).store
             await store.txn([], [Put(f"alone/{name}".encode(), b"")], timeout_s=self.bound_s / 4.0)
             self._served_s[name] = sim.now
+            self._waiting_s.pop(name, None)
+            self._checked += name in self._untouched_majority(self.settle_s + self.patience_s)
+            if not (applies and dead):
+                return set()
             return {session.holder for session in await store.sessions(timeout_s=self.bound_s / 4.0)}
 
         try:
             holders = await sim.start(name, write())
-            for holder in sorted(dead & holders) if applies else ():
+            for holder in sorted(dead & holders):
                 self._tell(
                     f"{holder} dead", f"{holder}, which was down or stuck all that time, still has a session"
                 )
         except (QuorateError, NodeDied, NodeIsDown):
-            pass  # it is tried again soon, and only has to succeed in time
-        await sleep(sim.clock, self.bound_s / 8.0)
+            await sleep(sim.clock, self.settle_s / 2.0)  # it only has to succeed in time
+        else:
+            await sleep(sim.clock, self.patience_s)
 
     def _tell(self, key: str, problem: str) -> None:
         alone = ", ".join(self._untouched_majority(self.bound_s))

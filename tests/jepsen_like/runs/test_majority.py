@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from quorate.consensus import NoQuorum, RaftStore
+from quorate.consensus.raft.leader import LagMemory
 from quorate.consensus.sessions import LeaderSessions
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.record import RunRecord
@@ -50,6 +51,35 @@ def test_a_healthy_node_that_cannot_write_is_found_while_the_fault_lasts() -> No
     assert "n3 has written nothing" in verdict.problems[0] and len(verdict.problems) == 1
 
 
+def test_faults_that_are_shorter_than_the_bound_get_a_verdict() -> None:
+    record = a_run(Fault(0.5, "kill-one", 1.5, ("n1",)), Fault(2.1, "kill-one", 0.5, ("n2",)), time_s=3.0)
+    verdict = of_the_majority(record)
+    assert verdict is not None and verdict.outcome == "valid"
+    assert record.faults[0].until_ns == record.faults[0].from_ns + 1_500_000_000
+
+
+def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> None:
+    plan = Fault(0.5, "link-slow-reader", 2.4, ("n1",), amount=2000.0), Fault(3.0, "kill-all", 0.2)
+    with patch.object(LagMemory, "record", lambda self, now: False):  # the leader never steps down for a lag
+        record = a_run(*plan, time_s=3.5)
+    verdict = of_the_majority(record)
+    assert verdict is not None and "has written nothing" in verdict.problems[0]
+    assert [fault.kind for fault in record.faults] == ["link-slow-reader"]
+
+
+@pytest.mark.long
+def test_a_leader_that_may_have_lagged_before_may_stay() -> None:
+    pauses = [Fault(0.1 + 1.2 * n, "pause-leader", 0.6, ("n1",), amount=1.0) for n in range(4)]
+    for name in ("n1", "n2", "n3"):  # one of them leads after the pauses
+        with patch.object(LagMemory, "record", lambda self, now: False):
+            record = a_run(*pauses, Fault(5.0, "link-slow-reader", 4.8, (name,), amount=2000.0))
+        verdict = of_the_majority(record)
+        assert verdict is None or verdict.valid
+        if [one.node for one in record.leaders if one.leads][-1] == name:
+            return
+    pytest.fail("the slow node never led")
+
+
 def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
     dead = Fault(0.5, "kill-one", 12.0, ("n1",))  # a session may last longer if the node had lost one before
     with patch.object(LeaderSessions, "expired", lambda self, now: ()):
@@ -62,8 +92,8 @@ def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
 @pytest.mark.parametrize(
     "plan",
     [
-        (Fault(0.5, "partition-ring", 9.0, ("n1", "n2", "n3")),),
-        tuple(Fault(at_s, "link-reset", 0.5, (f"n{1 + at_s % 3}",), every_s=0.2) for at_s in range(10)),
+        (Fault(0.0, "partition-ring", 10.0, ("n1", "n2", "n3")),),
+        tuple(Fault(0.4 * n, "link-reset", 0.4, (f"n{1 + n % 3}",), every_s=0.2) for n in range(25)),
     ],
     ids=["all are touched", "now this one, now that"],
 )
