@@ -4,14 +4,18 @@ Real nodes have timeouts and leases of a few seconds. So tests are spared two ca
 busy disk, and the collection of old garbage.
 """
 
+import functools
 import gc
+import itertools
 import os
 import signal
 import tempfile
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import typer.main
 from hypothesis import HealthCheck, settings
 
 from tests.servers import require_in_ci
@@ -27,7 +31,8 @@ ON_DISK = (
     "tests/quorate/test_demo.py",
 )
 NEVER = 2**31 - 1
-FULL_AFTER = 150  # collections of the middle generation
+FULL_AFTER = 1000  # tests
+FINISHED = itertools.count(1)
 
 settings.register_profile("quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("quorate")
@@ -44,10 +49,26 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_runtest_logfinish() -> None:
-    """Collect the garbage of a test before the next one begins. On a busy machine, that can take seconds."""
-    _, young, middle = gc.get_count()  # collections since the last one of the next generation
-    if young:
-        gc.collect(2 if middle >= FULL_AFTER else 1)
+    """Collect the garbage of a test before the next one begins. On a busy machine, that can take seconds.
+
+    What survives is frozen, so a test that calls `gc.collect()` examines only its own objects.
+    """
+    if next(FINISHED) % FULL_AFTER:
+        gc.collect(1)
+    else:
+        gc.unfreeze()
+        gc.collect()
+    gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def parsers_are_built_once() -> Iterator[None]:
+    """Typer needs 30 ms to build the parser, for each call of `main`. Threads cannot share one: it keeps the last arguments."""
+    build = typer.main.get_command
+    built = functools.cache(lambda app, thread: build(app))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(typer.main, "get_command", lambda app: built(app, threading.get_ident()))
+        yield
 
 
 def memory_is_usable() -> bool:
