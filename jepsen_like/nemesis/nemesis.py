@@ -78,7 +78,7 @@ class Nemesis:
 
     `records` are the faults that were injected, in the order in which they began, and `skipped` those that could not
     be. `findings` describes failures of nodes that no fault explains. `lost` are the nodes that cannot start any more,
-    because their disk was corrupted.
+    because their disk was corrupted. While `held` is true, faults whose time has come wait to begin or to end.
     """
 
     def __init__(
@@ -94,6 +94,7 @@ class Nemesis:
         for fault in self.plan:
             select([fault.kind], SIM_KINDS if sim.has_database else KINDS)  # rejects all other kinds
         self.skipped: list[Skipped] = []
+        self.held = False
         self._sim = sim
         self._patience_s = patience_s
         self._heal_s = heal_s
@@ -177,6 +178,8 @@ class Nemesis:
 
     async def _carry_out(self, fault: Fault, begun_s: float) -> None:
         await sleep(self._sim.clock, begun_s + fault.at_s - self._sim.now)
+        while self.held:
+            await sleep(self._sim.clock, LOOK_S)
         try:
             injector = await self._prepare(fault)
         except Inapplicable as error:
@@ -213,7 +216,7 @@ class Nemesis:
         while True:
             injector.observe()
             left_s = end_s - self._sim.now
-            if left_s <= _MOMENT_S and (injector.evidence or -left_s >= self._patience_s):
+            if left_s <= _MOMENT_S and not self.held and (injector.evidence or -left_s >= self._patience_s):
                 return
             injector.act()
             await sleep(self._sim.clock, min(injector.period_s, left_s) if left_s > _MOMENT_S else LOOK_S)

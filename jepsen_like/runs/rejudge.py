@@ -5,13 +5,13 @@ The checkers of the workload and the evidence are redone. The other verdicts of 
 history may lack what the checker saw. A run is therefore never better than it was.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from quorate.jepsen_like.checkers import check_evidence
 from quorate.jepsen_like.history import HistoryError
 from quorate.jepsen_like.kept import parse_kept
-from quorate.jepsen_like.linear import Model, Rules, check_linearizable, parse_history
+from quorate.jepsen_like.linear import Model, Rules, check_strictly, parse_history
 from quorate.jepsen_like.record import RunRecord, Window, worst
 from quorate.jepsen_like.report.excerpts import shown_windows
 from quorate.jepsen_like.verdict import Verdict, judge
@@ -24,19 +24,26 @@ _RANK = {"valid": 0, "unknown": 1, "invalid": 2}
 
 
 def rejudge(
-    text: str, *, workload: str | None = None, model: Model | None = None, rules: Rules = "jepsen"
+    text: str,
+    *,
+    workload: str | None = None,
+    model: Model | None = None,
+    rules: Rules = "jepsen",
+    independent: bool | None = None,
+    ignore: Collection[str] = (),
 ) -> RunRecord:
     """Return the record of the history in `text`, judged by `model`, or by `workload`, or by the workload that it names.
 
+    `rules`, `independent` and `ignore` are for `model`, as in `check_strictly`.
     A module that only the text names is never imported. Raises `HistoryError` if the text is invalid or does not say how to
     judge it, and `ConfigError` for an unknown `workload`.
     """
-    old = parse_kept(text) or _bare(text, workload, model)
+    old = parse_kept(text) or _bare(text, workload, model, independent)
     checkers = {verdict.checker for verdict in old.verdicts}
     verdicts: list[Verdict] = []
     windows: Sequence[Window] = ()
     if model is not None:
-        linear = check_linearizable(old.history, model, rules=rules)
+        linear = check_strictly(old.history, model, rules=rules, independent=independent, ignore=ignore)
         verdicts, windows = [linear.verdict], linear.windows
     elif workload is None and ":" in old.workload:
         raise HistoryError(
@@ -52,9 +59,9 @@ def rejudge(
     return new if _entries(new) == _entries(old) else replace(new, deliveries=None)
 
 
-def _bare(text: str, workload: str | None, model: Model | None) -> RunRecord:
+def _bare(text: str, workload: str | None, model: Model | None, independent: bool | None) -> RunRecord:
     """Return the record of a history without a header."""
-    history = parse_history(text)
+    history = parse_history(text, independent=False if model is None else independent)
     time_s = max((op.time_s for op in history), default=0.0)
     if model is not None:
         return RunRecord(model.name, None, (), time_s, history, (), where="")

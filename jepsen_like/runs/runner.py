@@ -76,6 +76,7 @@ class _WorkloadBody(Body):
         await sim.run_for(spec.time_s)
         if probing.done():  # it ends only with an error
             await probing
+        await self._majority.finish()
         probing.cancel()
         await run.nemesis.heal_all()
         await faults
