@@ -122,6 +122,8 @@ def report_again(
     initial: Annotated[
         str | None, typer.Option(help="With --model: as for `check`.", metavar="VALUE")
     ] = None,
+    independent: IndependentOption = None,
+    ignore: IgnoreOption = None,
 ) -> None:
     """Judge kept histories again, and write a report for each, with an index if there are several.
 
@@ -138,11 +140,20 @@ def report_again(
         raise NoVerdict("--model and --workload both say how to judge: leave out one of them")
     if model is None and (initial is not None or rules != "jepsen"):
         raise NoVerdict("--initial and --rules need --model")
+    if model is None and (independent is not None or ignore):
+        raise NoVerdict("--independent and --ignore need --model")
     found = None if model is None else find_model(model, **_initial(model, initial))
     load_all("--workload", [workload] if workload and ":" in workload else [])
 
     def judged(text: str) -> "RunRecord":
-        return rejudge(text, workload=workload, model=found, rules=cast("Rules", rules))
+        return rejudge(
+            text,
+            workload=workload,
+            model=found,
+            rules=cast("Rules", rules),
+            independent=independent,
+            ignore=ignore or (),
+        )
 
     raise typer.Exit(VERDICT_CODES[write_reports(((file, from_file(file, judged)) for file in files), out)])
 

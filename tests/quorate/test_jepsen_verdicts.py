@@ -148,6 +148,15 @@ def test_writes_alone_are_valid_with_a_warning(check: Check) -> None:
     assert code == VALID and "none of them reads, so any order fits" in told
 
 
+def test_a_report_has_the_same_verdicts(check: Check) -> None:
+    both_ways = TWO_KEYS + done("read", [0, 1])
+    assert check(both_ways, command="report")[0] == UNKNOWN
+    assert check(both_ways, "--independent", command="report")[0] == VALID
+    deleted = TWO_WRITES + done("delete", None) + done("read", None, 2)
+    assert check(deleted, command="report")[0] == UNKNOWN
+    assert check(deleted, "--ignore", "delete", command="report")[0] == VALID
+
+
 def test_a_read_of_null_is_checked_by_the_other_rules(check: Check) -> None:
     assert check(TWO_WRITES + done("read", None), "--rules", "porcupine")[0] == INVALID
 
