@@ -298,6 +298,7 @@ REPORTS = Parking(owners=4, changes=1, checkpoints=0, faults=0, events="report",
 SMALL = [TWO_OWNERS, THREE_OWNERS, OVERLAPPING, LARGE_STATE, UNUSED, SAVED_SINCE]
 LARGE = [
     REPORTS,
+    Parking("acquire a, use", "abc", owners=3, events="doubt offer crash move expiry"),
     Parking(checkpoints=2, events="doubt offer crash move large expiry"),
     Parking(owners=3, events="doubt report", goals=(MERGED, VOID)),
     Parking(owners=3, changes=1, events="large move crash", goals=(BEGINS, RESTARTS, DELETED)),
