@@ -17,12 +17,13 @@ from quorate.registry import Name, Parked, Singleton, idempotent
 from quorate.registry.custody.histories import EXPIRY_S
 from quorate.registry.custody.machine import AWAY_S
 from quorate.registry.shards.site import HostConfig
+from quorate.registry.singletons.transactions import ACQUIRE_S
 
 from .context import RunContext
 from .registry import owner
 
 FIRST, SECOND, THIRD = "first", "second", "third"  # the words of the owners
-BRIEF, LONG = 3, 2  # so many of each sort are drawn for a run
+BRIEF, LONG = 4, 2  # so many of each sort are drawn for a run
 EXPIRY_CHANCE = 0.2  # that episode takes longer than all others together
 CALL_S = 60.0
 WAIT_S = 90.0  # enough for five offers, and the starts between them
@@ -137,10 +138,13 @@ class Episodes:
             (self.dropped, HastyDiary),
             (self.forwarded, Diary),
             (self.orphaned, Diary),
+            (self.together, Diary),
             (self.unused, SharingDiary),
         ]
         chosen: list[tuple[Episode, type[Diary]]] = [(self.doubted, Diary), (self.unsaved, IdleDiary)]
-        long = stream.sample((self.refused, self.unused, self.contained, self.busy, self.unanswered), LONG)
+        long = stream.sample(
+            (self.refused, self.unused, self.contained, self.busy, self.unanswered, self.mute), LONG
+        )
         long += [self.unlinked] if sim.has_database else []
         long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
         long += [self.expired] if stream.chance(EXPIRY_CHANCE) else []
@@ -242,10 +246,32 @@ class Episodes:
         await self._promise("the ownership ends", lambda: self._owner(other) is None)
         sim.heal()
         await self._promise("the node is back", self._is_whole)
-        await sim.stop(absent, cancel=True)
-        sim.restart(absent)
-        await sim.up(absent)
+        await self._restart(absent)
         await sim.start(other, singletons.resume(self._diary, timeout_s=CALL_S))
+        return [FIRST]
+
+    async def mute(self) -> list[str]:
+        """A node hears that it is to be the owner, but nothing that it sends to other nodes arrives."""
+        sim, leader = self._sim, self._sim.leader() or self._sim.names[0]
+        silent, _ = await self._begin(self._other_than(leader))
+        singletons = sim.node(leader).singletons
+        await sim.start(leader, singletons.pause(self._diary, timeout_s=CALL_S))
+        await self._promise("it stops", lambda: self._owner(silent) is None)
+        for other in sim.names:
+            if other != silent:
+                sim.cut(silent, other, one_way=True)
+        await sim.start(leader, singletons.resume(self._diary, timeout_s=CALL_S))
+        await self._promise("it runs again", lambda: self._owner(leader) is not None)
+        await sim.run_for(ACQUIRE_S)
+        return [FIRST]
+
+    async def together(self) -> list[str]:
+        """All nodes are stopped concurrently, and the owner takes longest."""
+        slow, _ = await self._begin()
+        lingering = self._sim.start(slow, self._calling(slow, Diary.linger, BRIEF_S))
+        await self._sim.run_for(0.1)
+        await self._restart(*self._sim.names)
+        await asyncio.gather(lingering, return_exceptions=True)  # its caller may end first
         return [FIRST]
 
     # -- a move is hindered --------------------------------------------------------------------------------
@@ -277,7 +303,7 @@ class Episodes:
 
     async def forwarded(self) -> list[str]:
         """The link over which a call has followed its singleton is lost before the caller's flush has passed."""
-        sim, (source, target) = self._sim, await self._begin()
+        sim, (source, target) = self._sim, await self._begin(self._sim.leader())  # so the commit passes
         caller = self._other_than(source, target)
         await self._call(caller, Diary.read)
         lingering = sim.start(source, self._calling(source, Diary.linger, BRIEF_S / 2))
@@ -336,6 +362,13 @@ class Episodes:
         """Cut an owner off, and have the next one save its word."""
         self._sim.isolate(absent)
         await self._call(other, Diary.save, SECOND)
+
+    async def _restart(self, *names: str) -> None:
+        await asyncio.gather(*(self._sim.stop(name, cancel=True) for name in names))
+        for name in names:
+            self._sim.restart(name)
+        for name in names:
+            await self._sim.up(name)
 
     def _cut_once(self) -> tuple[Cue, list[str]]:
         """Return a cue that cuts its node off the first time, and the list to which it adds that node."""

@@ -40,7 +40,7 @@ NAMES = tuple(f"name/{number}" for number in range(4))
 SETTLE_S = 10.0  # after the heal, for all nodes to agree
 
 MERGE_S = 0.5  # so that faults strike in the middle of a merge
-QUITS = 0.25  # the share of the merges in which the winner ends
+QUITS = 0.5  # the share of the merges in which the winner ends
 ARRIVE_S = 1.0  # for the last messages
 LAST = 10**9  # the number of the messages that are published after the heal
 

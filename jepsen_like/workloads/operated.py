@@ -2,8 +2,8 @@
 
 The operator restarts one node at a time with the next version of the ledgers, whose state has another form. Some restarts have
 little time, and meet a message or a start that hangs. One ledger has a `terminate`, and one a state that is too large for the store.
-Drafts are ledgers that the operator removes, and that the next call creates again. The chores are jobs that time out, take longer
-than a stop may, or end their singleton.
+Drafts are ledgers that the operator removes, and creates again. The chores are jobs that time out, take longer
+than a stop may, or end their singleton. Sometimes the operator sets all clocks back.
 
 What must hold, besides all of the partitioned workload: a draft has all that was entered after its last removal, and nothing from
 before. A job has one run at a time, and a run that ends its singleton is given up after `ATTEMPTS` attempts.
@@ -17,13 +17,15 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, ClassVar
 
+from quorate.core import QuorateError
 from quorate.jepsen_like.history import History, Pair
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Stream
+from quorate.jepsen_like.simulation.clock import WorldClock
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonConflict, SingletonError, Versioned, every
-from quorate.registry.objects.job_machine import ATTEMPTS
+from quorate.registry.objects.job_machine import ATTEMPTS, SET_BACK_S
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .base import PlannedOp, probe
@@ -36,7 +38,13 @@ DRAFTS = ("draft/0", "draft/1", "draft/2")
 SLOW = ("ledger/2", "ledger/3")
 CHORES = "chores"
 REMOVALS = 0.1  # their share of the operations on drafts
-SHARES = {"run": 0.1, "deploy": 0.012, "stall": 0.012, "hang": 0.008}  # of the other operations
+SHARES = {
+    "run": 0.1,
+    "deploy": 0.012,
+    "stall": 0.012,
+    "hang": 0.008,
+    "set back": 0.008,
+}  # of the other operations
 DEADLINES_S = (0.5, 3.0, 14.0)  # of a drain
 HANG_S = 14.0  # longer than a node waits when it stops
 HALF = 0  # no client enters it
@@ -169,7 +177,7 @@ class OperatedWorkload(PartitionedWorkload):
 
     def __init__(self) -> None:
         super().__init__()
-        self._chores = type("Chores", (Chores,), {"__module__": __name__}, name=CHORES)
+        self._chores: type[Chores] = type("Chores", (Chores,), {"__module__": __name__}, name=CHORES)
         self.exports = (*self.exports, self._chores)
         ledgers = [kind for key, kind in self._kinds.items() if key not in DRAFTS]
         self._next_exports = [_next_version(kind) if kind in ledgers else kind for kind in self.exports]
@@ -196,7 +204,7 @@ class OperatedWorkload(PartitionedWorkload):
 
     def enter(self, context: RunContext, node: str) -> None:
         super().enter(context, node)
-        self._chores.context = context  # type: ignore[attr-defined]  # it is a `Chores`
+        self._chores.context = context
 
     def owned_as(self, node: Node, key: str) -> object:
         return key
@@ -208,6 +216,7 @@ class OperatedWorkload(PartitionedWorkload):
             "draft": self._enter,
             "remove": self._remove,
             "run": self._run,
+            "set back": self._set_back,
             "deploy": self._deploy,
             "stall": self._stall,
             "hang": self._hang,
@@ -225,6 +234,16 @@ class OperatedWorkload(PartitionedWorkload):
 
     async def _remove(self, node: Node, op: PlannedOp) -> Outcome:
         await node.singletons.remove(op.key, timeout_s=CALL_S)
+        with suppress(QuorateError):  # perhaps before what it has stored is deleted
+            await self.find(node, op.key, CALL_S)
+        return "ok", None
+
+    async def _set_back(self, node: Node, op: PlannedOp) -> Outcome:
+        """Set the wall clocks of all nodes back for a moment."""
+        sim = self._chores.context.sim
+        for name in sim.names:
+            sim.jump(name, -SET_BACK_S * 2)
+            WorldClock(sim.loop, sim.network.world).call_later(op.value, sim.jump, name, SET_BACK_S * 2)
         return "ok", None
 
     async def _run(self, node: Node, op: PlannedOp) -> Outcome:

@@ -470,7 +470,7 @@ class Ownership:
                 return [Depart(self.fence, own.owner), *self._next(now)]
             self.fence = own.fence
             return [Renewed(own), *self._resume(now)]
-        reachable("singletons: the store has another owner while the object runs")
+        reachable("singletons: the store has ended an ownership before its node has")
         return self._park()
 
     def _leaving(self, fence: int, attempt: int) -> bool:

@@ -91,11 +91,16 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
         PlannedOp(0.1, client, "act", key, {"id": client + 1})
         for client, key in enumerate([*SLOW, "ledger/4"])
     ]
-    later = [PlannedOp(3.0, 0, "stall", SLOW[0], 0.5), PlannedOp(16.0, 0, "hang", SLOW[0], 0.5)]
+    later = [
+        PlannedOp(1.5, 0, "set back", SLOW[0], 3.0),
+        PlannedOp(3.0, 0, "stall", SLOW[0], 0.5),
+        PlannedOp(16.0, 0, "hang", SLOW[0], 0.5),
+    ]
     record = run(RunSpec("operated", nodes=3, faults="none", time_s=20.0, operations=(*calls, *later)))
     require_valid(record)
     assert "singletons: a stop has cut a message off" in record.marks
     assert "singletons: a start that hangs is killed" in record.marks
+    assert "jobs: the record is far ahead of the clock" in record.marks
 
 
 @pytest.mark.long
@@ -111,6 +116,8 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
             "partitions: a state that was left is dropped, because the object was used since",
         ),
         ("unsaved", IdleDiary, "entities: an idle entity goes on, because its state is not saved"),
+        ("mute", Diary, "singletons: an acquisition has failed or is in doubt"),
+        ("together", Diary, "singletons: a voter that stops waits for other owners"),
         ("orphaned", Diary, "singletons: the store has refused the commit of a move"),
         ("forwarded", Diary, "routing: forwarded messages may be lost with a link"),
         ("refused", Diary, "custody: the owner has refused a parked state"),
