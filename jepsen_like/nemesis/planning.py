@@ -207,12 +207,12 @@ def _at_moments(
     begin_s: float,
     end_s: float,
 ) -> Iterator[_Draft]:
-    """Yield faults of the node that reaches one of `moments`. Most of them outlast its session."""
+    """Yield faults of the node that reaches one of `moments`: one for every four, at least. Most of them outlast its session."""
     store = "database-cut" if "database-cut" in usable else "partition-one"
     kinds = [
         kind for kind in ("pause-one", "pause-one", store, store, "kill-one", "crash-one") if kind in usable
     ]
-    for _ in range(rng.choice(AIMED) if kinds else 0):
+    for _ in range(max(rng.choice(AIMED), len(moments) // 4) if kinds else 0):
         for_s = lifetime_s * (rng.uniform(1.2, 2.5) if rng.chance(0.7) else _skewed(rng, 0.05, 1.0))
         at_s = rng.uniform(begin_s, max(begin_s, end_s - for_s - lifetime_s / 3.0))
         yield _Draft(rng.choice(kinds), at_s, for_s, Moment(0.0, rng.choice(moments)))
