@@ -64,7 +64,7 @@ MUTANTS = (
         "routing/delivery_machine.py",
         "item.over >= item.fence",
         "item.over >= item.fence and item.torn",
-        first="singletons/test_delivery.py::test_a_flush_is_answered_when_the_host_knows_what_its_router_knows",
+        first="routing/test_message_order.py::test_a_flush_is_answered_when_the_host_knows_what_its_router_knows",
     ),
     Mutant(
         "messages sent to a new owner without a flush",

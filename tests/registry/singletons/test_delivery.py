@@ -1,17 +1,8 @@
-"""Single steps of the two machines that carry a message to its owner. `tests/explore/delivery_world.py` runs them together."""
+"""Single steps of the two machines that carry a message to its owner. `routing/test_message_order.py` runs them together."""
 
 from quorate.core import Pid
 from quorate.registry.records.singleton_records import Owner
-from quorate.registry.routing.delivery_machine import (
-    Accept,
-    Bounce,
-    Delivery,
-    Envelope,
-    Flush,
-    Flushed,
-    Forward,
-    Lost,
-)
+from quorate.registry.routing.delivery_machine import Accept, Bounce, Delivery, Envelope, Forward, Lost
 from quorate.registry.routing.route_machine import CONFIRMED, Route, RoutedMessage, Send, SendFlush
 
 A, B, ROUTER = Pid("a", 1, 1), Pid("b", 1, 1), Pid("c", 1, 1)
@@ -68,24 +59,6 @@ def test_the_store_knows_the_last_start_of_a_node_better_than_its_number() -> No
     latest["b"] = new.router
     assert delivery.arrived(new) == [Accept(new)]
     assert delivery.arrived(old) == [Bounce(old)]
-
-
-def test_a_flush_is_answered_when_the_host_knows_what_its_router_knows() -> None:
-    there = Delivery(A)
-    there.gained(5)
-    late = Flush(B, 5, 1, over=8)
-    assert there.arrived(late) == []
-    assert there.arrived(Flush(ROUTER, 5, 1, over=4)) == [Flushed(ROUTER, 1, Owner(A, 5), 0, True)]
-    assert there.ended([]) == [Flushed(B, 1, Owner(A, 5), 0, False)]
-
-
-def test_a_flush_that_waits_is_dropped_with_the_link_to_its_router() -> None:
-    """Otherwise its reply would hide the loss of a reply on the direct way."""
-    delivery = Delivery(A)
-    delivery.gained(5)
-    assert delivery.arrived(Flush(ROUTER, 5, 1, over=8)) == []
-    delivery.host_down(ROUTER)
-    assert delivery.moved(NEW, []) == []
 
 
 def route_with(*casts: str) -> tuple[Route, list[RoutedMessage]]:
