@@ -11,6 +11,7 @@ SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store
 NETWORKS ?= proxy netns
 REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
+TESTS = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --ignore tests/static
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -40,20 +41,21 @@ demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; about a minute, af
 	@$(BIN)/quorate demo
 
 test: $(READY)   ## the tests, in some minutes
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not long'
+	@$(TESTS) -m 'not long'
 
 long: $(READY)   ## the remaining tests, which are long and seldom fail; CI runs them too
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m long
+	@$(TESTS) -m long
 
 fast: $(READY)   ## the tests without the slow ones
-	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m 'not slow and not long'
+	@$(TESTS) -m 'not slow and not long'
 
-lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, and the files in deploy/
+lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, tests/static/, and the files in deploy/
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/pyright --pythonpath $(BIN)/python
 	@$(BIN)/lint-imports --no-cache
+	@$(BIN)/python -m pytest -q tests/static
 	@$(BIN)/hadolint deploy/Dockerfile
 	@$(BIN)/kubernetes-validate --quiet --strict deploy/kubernetes/*.yaml
 	@$(BIN)/check-jsonschema --builtin-schema vendor.compose-spec deploy/compose.yaml

@@ -1,7 +1,7 @@
 """The four ports to the outside: `Network`, `Disk`, `Clock` and `Entropy`.
 
 A node gets them in one `Runtime`. Nothing else in the library reads a clock, draws a random number, or opens a file or
-a socket (`tests/test_ports.py` enforces this). `core/runtime/real.py` has the real implementations. The simulation has
+a socket (`tests/static/test_ports.py` enforces this). `core/runtime/real.py` has the real implementations. The simulation has
 its own, so everything that is added here needs a simulated counterpart.
 """
 

@@ -5,7 +5,7 @@ import pathlib
 
 import pytest
 
-ROOT = pathlib.Path(__file__).parents[1]
+ROOT = pathlib.Path(__file__).parents[2]
 FOLDERS = ("core", "hashing", "consensus", "registry", "jepsen_like", "quorate")
 REAL_RUNTIME = {
     "core/runtime/real.py",

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from .__main__ import GROUPS
-from .mutant import ROOT, Group, Mutant
+from tests.mutants.__main__ import GROUPS
+from tests.mutants.mutant import ROOT, Group, Mutant
 
 EACH = [pytest.param(group, mutant, id=mutant.name) for group in GROUPS for mutant in group.mutants]
 

@@ -18,9 +18,8 @@ import typer
 import quorate
 from benchmarks.__main__ import COUNTS, GROUPS, chosen
 from quorate.cli.app import app
+from tests.docs.pages import DOCS, FENCED, PAGES, ROOT, blocks
 from website.__main__ import listed_names
-
-from .pages import DOCS, FENCED, PAGES, ROOT, blocks
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 REFERENCE = (DOCS / "reference.md").read_text()

@@ -2,7 +2,7 @@
 
 import re
 
-from .pages import ROOT
+from tests.docs.pages import ROOT
 
 
 def test_every_promise_names_a_test_that_exists():
