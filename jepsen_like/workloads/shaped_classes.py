@@ -55,7 +55,8 @@ class Shaped(Singleton[Any]):
     def __init__(self) -> None:
         self._number = next(self.witness.numbers)
         self._turn = asyncio.Lock()
-        self._started = self._midway = False
+        self._started = False
+        self._midway: int | None = None  # the change of which the state has one half
         self._expiry: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -117,23 +118,23 @@ class Shaped(Singleton[Any]):
         return self._begin(method_name(number), self.shape.methods[number])
 
     async def _perform(self, program: Program, change: int) -> int:
-        await self._turn.acquire()
-        try:
+        async with self._turn:
             for step in program.steps:
                 if (rest := self._take(step, change)) is not None:
                     await rest
                     self._act(f"after {step}")
-        finally:
-            if not self._midway:
-                self._turn.release()
         return change
 
     def _take(self, step: Step, change: int) -> Awaitable[object] | None:
         """Take a step, and return what is left to await."""
+        if self._midway not in (None, change):
+            raise Failure(
+                f"the change {self._midway} has ended in the middle, so the object is about to stop"
+            )
         match step.verb:
             case Verb.DEBIT | Verb.CREDIT:
                 self._enter(f"{step.verb}s", change)
-                self._midway = step.verb is Verb.DEBIT
+                self._midway = change if step.verb is Verb.DEBIT else None
             case Verb.WAIT:
                 if self._midway:
                     reachable(MIDWAY)
@@ -160,7 +161,7 @@ class Shaped(Singleton[Any]):
 
     async def _in_background(self, what: str, program: Program) -> None:
         change = self._begin(what, program)
-        with suppress(QuorateError, RuntimeError):  # see `StoredState.save`
+        with suppress(QuorateError, Failure, RuntimeError):  # for the last, see `StoredState.save`
             await self._perform(program, change)
 
     async def _retire(self) -> None:

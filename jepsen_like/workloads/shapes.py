@@ -82,7 +82,7 @@ class ShapesWorkload(Workload):
     name = "shapes"
     doc = "singletons and entities whose classes the seed draws: their hooks, awaits, saves and ends"
     simulated_only = True
-    moments = (MIDWAY, SAVING, RETIRING, *[AHEAD] * 5)  # the last is the rarest and the briefest
+    moments = (MIDWAY, MIDWAY, SAVING, RETIRING, *[AHEAD] * 8)  # the last is the rarest and the briefest
 
     def __init__(self) -> None:
         self._witness = Witness()
