@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from quorate.core import sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import Name, Parked, Singleton, idempotent
@@ -88,7 +89,7 @@ class Diary(Singleton[list[str]]):
 
     async def linger(self, seconds: float) -> None:
         """Keep a message in progress."""
-        await asyncio.sleep(seconds)
+        await sleep(self.node.runtime.clock, seconds)
 
     @idempotent
     def read(self) -> list[str]:
