@@ -10,8 +10,11 @@ Assumptions:
 - A process hands over or stops only between messages. States fit into the store. Parked states are not read here.
 - A timer fires when all else has come to rest, and `early_timers` times on each host at any moment.
 
-Faults: a transaction is refused; its outcome is unknown, and it has happened, happens later, or never does; a message
-between hosts is lost or repeated; a move times out; a process or a node crashes; a session runs out.
+The kinds of faults:
+- store: a transaction is refused; or its outcome is unknown, and it has happened, happens later, or never does.
+- move: a message between hosts is lost or repeated, or a step of a move times out.
+- session: a session runs out.
+- crash: a process or a node crashes.
 """
 
 from collections.abc import Iterator, Sequence
@@ -276,14 +279,19 @@ class Owners(World):
     saves: int = 0  # on each host
     hosts: str = "ab"
     early_timers: int = 0
+    kinds: tuple[str, ...] = ("store", "move", "session", "crash")
+    lapses: tuple[int, ...] | None = (
+        None  # the sessions that may run out; those of a, b and c begin as 2, 3 and 4
+    )
 
     def __post_init__(self) -> None:
         moves = any(order.startswith("move") for order in self.orders) and "stop a" not in self.orders
+        kinds = self.kinds if self.faults else ()
         self.goals = (
             "it settles",
             *("it is handed over",) * moves,
-            *("a move is called off", "an ownership is renewed") * (moves and self.faults > 0),
-            *("a process is parked",) * (self.faults > 0),
+            *("a move is called off", "an ownership is renewed") * (moves and "store" in kinds),
+            *("a process is parked",) * ("session" in kinds),
             *("a later owner begins with a save",) * (self.saves > 0),
             *("an owner retires",) * bool({"pause", "stop a"} & set(self.orders)),
             *("a process is removed",) * ("remove" in self.orders),
@@ -338,22 +346,30 @@ class Owners(World):
                 yield Step(f"the store runs {message.what}, late", self._run, message, optional=True)
             case Asked(call=Call() as call):
                 yield Step(f"the store runs {message.what}", self._run, message)
-                yield Step(f"{message.what} is refused", self._resume, call, NoQuorum(""), fault=True)
-                yield Step(f"{message.what} times out on its way", self._time_out, message, fault=True)
+                yield from self._fault(
+                    "store", f"{message.what} is refused", self._resume, call, NoQuorum("")
+                )
+                yield from self._fault(
+                    "store", f"{message.what} times out on its way", self._time_out, message
+                )
             case Replied(call=call):
                 what = f"the reply to {_what(call)}"
                 yield Step(f"{what} arrives", self._resume, call, message.reply, message.copy)
-                yield Step(f"{what} is lost", self._resume, call, OutcomeUnknown(""), fault=True)
+                yield from self._fault("store", f"{what} is lost", self._resume, call, OutcomeUnknown(""))
             case _:
                 what, name = (
                     f"the {type(message).__name__.lower()} of attempt {message.attempt}",
                     message.host.node,
                 )
                 yield Step(f"{name} receives {what}", self._receive, message)
-                yield Step(
-                    f"{name} receives a copy of {what}", self._receive, message, fault=True, repeats=True
+                yield from self._fault(
+                    "move", f"{name} receives a copy of {what}", self._receive, message, repeats=True
                 )
-                yield Step(f"{what} is lost", fault=True)
+                yield from self._fault("move", f"{what} is lost")
+
+    def _fault(self, kind: str, says: str, *call: Any, repeats: bool = False) -> Iterator[Step]:
+        if kind in self.kinds:
+            yield Step(says, *call, fault=True, repeats=repeats)
 
     def check(self, state: State) -> None:
         own, saved = state.ask("store", _owner_and_saved)
@@ -504,19 +520,20 @@ class Owners(World):
     def _host_steps(self, host: Host, name: str) -> Iterator[Step]:
         machine, process = host.machine, host.process
         if host.session:
-            yield Step(f"the session of {name} runs out", self._lapse, name, fault=True)
+            if self.lapses is None or host.session in self.lapses:
+                yield from self._fault("session", f"the session of {name} runs out", self._lapse, name)
         elif machine.session:
             yield Step(f"{name} notices that its session is lost", self._notice, name)
         else:
             yield Step(f"{name} opens a session", self._open, name)
-        yield Step(f"node {name} crashes, and starts again", self._crash, name, fault=True)
+        yield from self._fault("crash", f"node {name} crashes, and starts again", self._crash, name)
         if host.sleeps:
             yield Step(f"a timer of {name} fires", self._wake, name, False, idle=True)
             if host.early_timers < self.early_timers:
                 yield Step(f"a timer of {name} fires", self._wake, name, True, optional=True)
         if host.preparing:
             yield Step(f"{name} stops waiting for a receipt", self._call_off, name, idle=True)
-            yield Step(f"{name} stops waiting for a receipt", self._call_off, name, fault=True)
+            yield from self._fault("move", f"{name} stops waiting for a receipt", self._call_off, name)
         if process is None:
             return
         if host.acting() and not process.saving and host.saves < self.saves:
@@ -524,9 +541,11 @@ class Owners(World):
         if process.order is not None and (not process.saving or isinstance(process.order, o.Park)):
             yield Step(f"the process on {name} {_DEEDS[type(process.order)]}", self._obey, name)
         if isinstance(process.order, o.HandOver):
-            yield Step(f"the process on {name} is too slow to hand over", self._stay, name, fault=True)
+            yield from self._fault(
+                "move", f"the process on {name} is too slow to hand over", self._stay, name
+            )
         if machine.phase is not Phase.PARKING:
-            yield Step(f"the process on {name} crashes", self._exit, name, fault=True)
+            yield from self._fault("crash", f"the process on {name} crashes", self._exit, name)
 
     def _tell(self, state: State, host: Host, event: str, *args: object, **options: object) -> None:
         for effect in getattr(host.machine, event)(*args, host.now, **options):
@@ -753,10 +772,11 @@ def _acknowledged(host: Host) -> bytes:
 
 SMALL = [Owners(("move to b",), faults=1)]
 LARGE = [
-    Owners(("move to b",), faults=2),
     Owners(("move to b",), faults=1, saves=1),
-    Owners(("move to b",), faults=1, early_timers=1),
-    Owners(("move to b", "move to c"), faults=0, hosts="abc"),
+    Owners(("move to b",), faults=3, kinds=("store", "session"), lapses=(2,)),
+    Owners(("move to b",), faults=2, kinds=("store", "session"), lapses=(3,)),
+    Owners(("move to b",), faults=2, kinds=("store", "move"), saves=1, early_timers=1),
+    Owners(("move to b", "move to c"), faults=1, kinds=("store",), hosts="abc"),
     Owners(("stop a", "move to b"), faults=1),
     Owners(("pause", "resume"), faults=1),
     Owners(("remove", "add"), faults=1),

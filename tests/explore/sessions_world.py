@@ -406,6 +406,7 @@ LARGE = [
     Sessions(ticks=3, keepalives=2, faults=1),
     Sessions(ticks=3, keepalives=1, faults=2),
     Sessions(ticks=4, keepalives=1, faults=0, prolongs=True),
+    Sessions(ticks=2, keepalives=1, faults=1, prolongs=True),
     Sessions(ticks=4, keepalives=1, faults=0, opens=1),
     Sessions(ticks=3, keepalives=1, faults=1, rates=(SLOW, SLOW, FAST)),
 ]

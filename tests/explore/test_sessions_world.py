@@ -45,7 +45,6 @@ def test_a_planted_bug_is_found(name: str, world: Sessions) -> None:
             id="the drift of only one clock",
         ),
         pytest.param(" / (1.0 + self._drift / 2) -", " -", PLAIN, ACTS, id="too much time to clean up"),
-        pytest.param(" or session in self._expiring:", ":", PLAIN, ACTS, id="a refusal that is not final"),
         pytest.param(
             "        if not self.valid(now):\n            return False\n        if sent_at",
             "        if sent_at",
@@ -67,6 +66,14 @@ def test_a_planted_bug_is_found(name: str, world: Sessions) -> None:
 )
 def test_a_slip_in_the_lifetimes_is_found(old: str, new: str, world: Sessions, violation: str) -> None:
     assert_found(world, edited("consensus/sessions.py", old, new), violation)
+
+
+@pytest.mark.long
+def test_a_confirmation_after_a_proposed_expiry_would_come_too_late_to_count() -> None:
+    """When an expiry is proposed, the holder has given the session up. So point 6 of the proof covers for point 2."""
+    with edited("consensus/sessions.py", " or session in self._expiring:", ":"):
+        result = explore(PLAIN)
+    assert result.complete and result.violation is None, str(result)
 
 
 @pytest.mark.long
