@@ -26,6 +26,7 @@ class Step(NamedTuple):
 _CHANGING = "raft: a change of voters begins"
 _ADMITTING = "voters: a voter with a new data directory is admitted"
 _INSTALLING = "raft: a follower installs a snapshot"
+_HANDING_OVER = "raft: a leader begins to hand over"
 _STARTING = "storage: a node continues its log after a restart"
 _REPLACED = Step("voter-replaced", 0.5, at=0.01)
 _EMPTIED = Step("directory-lost", 0.1, at=0.01)  # the node needs a snapshot, if the log has been compacted
@@ -40,9 +41,11 @@ SCENES: tuple[tuple[Step, ...], ...] = (
     (_EMPTIED, _SLOW_DISKS._replace(mark=_ADMITTING), Step("kill-one", 0.4, _ADMITTING, peer=True)),
     (
         Step("restart-rolling", 1.0, at=0.01),
-        Step("pause-one", 0.3, "raft: a leader begins to hand over", peer=True, amount=0.0),
+        Step("pause-one", 0.3, _HANDING_OVER, peer=True, amount=0.0),
+        Step("link-hold", 0.3, _HANDING_OVER),
     ),
     (_EMPTIED, Step("disk-stall", 0.6, _INSTALLING), Step("kill-leader", 0.5, _INSTALLING)),
+    (_EMPTIED, Step("kill-one", 0.1, _INSTALLING)),
     (_EMPTIED, Step("crash-one", 0.1, "storage: a saved snapshot replaces the log")),
     (Step("rot-log", 0.3, at=0.01), Step("kill-one", 0.1, "storage: a log is being set aside", 0.001)),
     (Step("partition-one", 2.2), Step("rot-log", 0.3, at=0.01, peer=True)),
