@@ -25,7 +25,7 @@ from .registry import owner
 
 FIRST, SECOND, THIRD = "first", "second", "third"  # the words of the owners
 BRIEF, LONG = 4, 2  # so many of each sort are drawn for a run
-EXPIRY_CHANCE = 0.2  # that episode takes longer than all others together
+EXPIRY_CHANCE = 0.7  # with a database; ten minutes of heartbeats between voters would cost more than all else
 CALL_S = 60.0
 WAIT_S = 90.0  # enough for five offers, and the starts between them
 HASTE = 4.0  # the rate of all clocks while a state expires
@@ -148,7 +148,7 @@ class Episodes:
         )
         long += [self.unlinked] if sim.has_database else []
         long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
-        long += [self.expired] if stream.chance(EXPIRY_CHANCE) else []
+        long += [self.expired] if sim.has_database and stream.chance(EXPIRY_CHANCE) else []
         return chosen + stream.sample(brief, BRIEF) + [(episode, Diary) for episode in long]
 
     async def play(self, episode: Episode, kind: type[Diary]) -> None:
