@@ -1,5 +1,8 @@
 """Lifetimes: no node acts under an expired session, however clocks, messages and leaders behave."""
 
+import random
+from dataclasses import dataclass
+
 import pytest
 
 from quorate.consensus.sessions import HolderSession, LeaderSessions
@@ -237,7 +240,148 @@ def test_who_leads_again_begins_anew_also_without_having_noticed_the_time_betwee
     assert leader.expired(52.5 + TTL_S) == (7,)
 
 
-# Both sides. `tests/explore/sessions_world.py` tries every order of their events.
+# Both sides, in a world with one real time
+
+
+@dataclass
+class Keepalive:
+    """One keepalive in flight, stage by stage."""
+
+    token: int
+    stage: str  # sent, received, asked, acked, answered
+    leader: int = -1
+    received_at: float = 0.0  # on the leader's clock
+    lives: bool = False
+
+
+class World:
+    """One holder, several leaders one after another, clocks of different rates, and messages with any delay.
+
+    The stages of a keepalive are those of an engine. A node that believes that it leads receives it. A quorum round
+    begins after that. A majority answers the round, which it does only for the newest leader. The leader receives the
+    answers and calls `touch`. The reply is sent back.
+
+    The session may get a longer lifetime by an entry of the log, which the holder and the leaders apply at any time after
+    its commit.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.time = 0.0
+        self.drift = self.random.choice([0.0, 0.1, 0.4])
+        half = self.drift / 2
+        self.rates = [self.random.choice([1 - half, 1.0, 1 + half]) for _ in range(4)]
+        self.offsets = [self.random.uniform(-1000, 1000) for _ in range(4)]
+        self.holder = HolderSession(drift=self.drift, keepalive_s=0.5)
+        self.leaders = [LeaderSessions() for _ in range(3)]  # clocks 1, 2, 3
+        self.newest = 0
+        self.ready = True  # the newest leader has applied the first entry of its term
+        self.alive = True  # the state machine's view, as of the newest leader
+        self.proposed: list[int] = []  # the leaders that have proposed an expiry which is not applied yet
+        self.messages: list[Keepalive] = []
+        self.confirmations = 0
+        self.committed = 0  # 1 when the entry with the longer lifetime is
+        self.applied = [0, 0, 0]  # by the leaders
+        self.ticks: list[list[tuple[float, int]]] = [[], [], []]  # as in `LeaderService`
+        self.holder.opened(INFO, self.clock(0), self.clock(0))
+        self.leaders[0].opened(INFO, self.clock(1))
+
+    def clock(self, who: int) -> float:
+        """0 is the holder, n + 1 is leader n."""
+        return self.time * self.rates[who] + self.offsets[who]
+
+    def step(self) -> None:
+        self.time += self.random.choice([0.0, 0.0, 0.001, 0.05, 0.05, 0.5]) * self.random.random()
+        action = self.random.choice(
+            ["send", "move", "move", "move", "move", "expire", "elect", "lose", "prolong"]
+        )
+        if action == "send" and self.holder.valid(self.clock(0)):
+            self.messages.append(Keepalive(self.holder.sending(self.clock(0)), "sent"))
+        elif action == "move" and self.messages:
+            self.move(self.random.choice(self.messages))
+        elif action == "lose" and self.messages and self.random.random() < 0.2:
+            self.messages.remove(self.random.choice(self.messages))
+        elif action == "expire":
+            self.expire()
+        elif action == "elect":
+            self.elect()
+        elif action == "prolong":
+            self.prolong()
+
+    def prolong(self) -> None:
+        """Commit the longer lifetime, or let somebody apply it."""
+        someone = self.random.randrange(-3, 3)
+        if not self.committed:
+            self.committed = int(self.ready and self.alive and self.random.random() < 0.1)
+        elif someone < 0:
+            self.holder.prolonged(LONGER)
+        elif not self.applied[someone] and self.random.random() < 0.2:
+            self.applied[someone] = 1
+            self.leaders[someone].opened(LONGER, self.clock(someone + 1))
+
+    def move(self, message: Keepalive) -> None:
+        if message.stage == "sent":  # its receiver may have been deposed long ago
+            message.leader = self.newest if self.random.random() < 0.7 else self.random.randrange(3)
+            message.received_at = self.clock(message.leader + 1)
+            message.stage = "received"
+        elif message.stage == "received":
+            message.stage = "asked"
+        elif message.stage == "asked":
+            if message.leader == self.newest and self.ready:
+                message.stage = "acked"
+        elif message.stage == "acked":
+            message.lives = self.leaders[message.leader].touch(INFO.id, message.received_at)
+            message.stage = "answered"
+        else:
+            self.messages.remove(message)
+            if message.lives:
+                self.confirmations += self.holder.confirmed(message.token, self.clock(0))
+            else:
+                self.holder.gone(INFO.id)
+
+    def expire(self) -> None:
+        """Every node that believes it leads checks its sessions. What the newest leader proposes will be applied."""
+        for number, leader in enumerate(self.leaders):
+            self.ticks[number].append((self.clock(number + 1), self.committed))
+            settled = [now for now, committed in self.ticks[number] if committed <= self.applied[number]]
+            if settled and leader.expired(settled[-1]) and number == self.newest:
+                self.proposed.append(number)
+                self.alive = False  # from its proposal on, no node may act
+
+    def elect(self) -> None:
+        if self.ready and self.random.random() < 0.1:
+            self.newest = self.random.randrange(3)
+            self.leaders[self.newest].deposed()  # a new leader knows that its own earlier terms are over
+            # What the last leader proposed is in the new one's log, or lost for good.
+            self.ready = False
+            if self.proposed and self.random.random() < 0.5:
+                self.alive = True
+            self.proposed.clear()
+        elif not self.ready:
+            self.ready = True
+            self.applied[self.newest] = self.committed
+            self.ticks[self.newest].clear()
+            living = [LONGER if self.committed else INFO] if self.alive else []
+            self.leaders[self.newest].became_leader(self.clock(self.newest + 1), living)
+
+    def check(self) -> None:
+        """The claim: if an expiry that will be applied was proposed, the holder's time is over. Changes nothing."""
+        if not self.alive:
+            assert self.clock(0) >= self.holder.valid_until - 1e-6, f"valid after its end at {self.time}"
+            assert self.holder.lasts_s(INFO.id, self.clock(0)) < 1e-6, f"may act after its end at {self.time}"
+
+
+@pytest.mark.parametrize("block", range(4))
+def test_no_holder_is_valid_after_its_end_was_proposed(block: int) -> None:
+    ended = confirmed = 0
+    for seed in range(block * 400, block * 400 + 400):
+        world = World(seed)
+        for _ in range(450):
+            world.step()
+            world.check()
+        ended += not world.alive
+        confirmed += world.confirmations
+    assert ended > 100 and confirmed > 400  # the simulated cases were not trivial
 
 
 def test_the_margin_is_no_larger_than_it_has_to_be() -> None:
