@@ -53,9 +53,12 @@ class Moments:
     async def wait(self, moment: Moment) -> Reached | None:
         """Return at this moment, or with None if it has not come in time."""
         future: asyncio.Future[Reached | None] = self._sim.loop.create_future()
-        timer = self._sim.clock.call_later(
-            moment.within_s, lambda: None if future.done() else future.set_result(None)
-        )
+
+        def give_up() -> None:
+            if not future.done():
+                future.set_result(None)
+
+        timer = self._sim.clock.call_later(moment.within_s, give_up)
         self._waiting[future] = _Waiter(moment)
         try:
             reached = await future
