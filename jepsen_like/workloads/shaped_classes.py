@@ -22,7 +22,7 @@ PERIOD_S = 1  # of `run` and of the job
 SENT_S = 0.0003
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
 
-MIDWAY = "shapes: a message awaits between the halves of its change"
+MIDWAY = "shapes: a message awaits while hand_over would return half of its change"
 SAVING = "shapes: a save is under way"
 AHEAD = "shapes: a checkpoint is under way that is ahead of the memory for hand_over"
 RETIRING = "shapes: an object retires"
@@ -136,7 +136,7 @@ class Shaped(Singleton[Any]):
                 self._enter(f"{step.verb}s", change)
                 self._midway = change if step.verb is Verb.DEBIT else None
             case Verb.WAIT:
-                if self._midway:
+                if self._midway and step.seconds and self.shape.hand_over:
                     reachable(MIDWAY)
                 return asyncio.sleep(step.seconds)
             case Verb.SAVE:
