@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from pathlib import PurePath
 from types import ModuleType
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, cast
 
 from quorate.core.errors import ConfigError
 from quorate.core.runtime.program import KNOWN_AS, SCRIPT
@@ -117,7 +117,9 @@ class Exports:
         if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
             self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)
         if runs_as(thing) == "server":
-            self._servers |= {name: one for name, one in self._things.items() if one is thing}
+            self._servers |= {
+                name: cast(type[Any], one) for name, one in self._things.items() if one is thing
+            }
 
     @property
     def exported(self) -> tuple[Any, ...]:

@@ -119,7 +119,8 @@ class NextVersion(Ledger):
         return {"next": super().hand_over()}
 
     async def checkpoint(self, state: Any) -> None:
-        await super().checkpoint({"next": state})
+        wrapped: Any = {"next": state}
+        await super().checkpoint(wrapped)
 
 
 class Chores(Singleton[None], name=CHORES):
