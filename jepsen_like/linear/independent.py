@@ -30,14 +30,23 @@ def is_independent(history: History) -> bool | None:
     return True if evidence and all(evidence) else None
 
 
+def has_keys_in_replies(history: History) -> bool:
+    """Whether the values could be `[key, value]`, except that reads are invoked with null and only their replies are pairs."""
+    asked = _with_keys_of_replies(history)
+    known = [op for op in asked if op.type == "invoke" and op.f in _KNOWN and not is_nemesis(op.process)]
+    return asked != list(history) and all(
+        op.key is None and (_has_the_form(op) or _is_bare_read(op)) for op in known
+    )
+
+
 def split_by_key(history: History) -> History:
     """Return the history with the key of each `[key, value]` as the entry's key. Raises `HistoryError`."""
     keys: dict[Process, str] = {}  # of the operations in progress
     entries: list[Op] = []
-    for op in history:
+    for op in _with_keys_of_replies(history):
         if op.type != "invoke":
             entries.append(_completion(op, keys.pop(op.process)) if op.process in keys else op)
-        elif is_nemesis(op.process) or not (op.f in _KNOWN or _is_pair(op.value)):
+        elif is_nemesis(op.process) or not (op.f in _KNOWN or _is_pair(op.value)) or _is_bare_read(op):
             entries.append(op)
         elif op.key is not None:
             raise HistoryError(f"entry {op.index} has the key {op.key!r}, so its value cannot name another")
@@ -47,6 +56,25 @@ def split_by_key(history: History) -> History:
             keys[op.process] = _key(op.value[0])
             entries.append(replace(op, key=keys[op.process], value=op.value[1]))
     return History.of(entries)
+
+
+def _with_keys_of_replies(history: History) -> list[Op]:
+    """Return the entries. A read that was invoked with null and has returned a value is invoked with `[its key, null]`."""
+    replies = {
+        pair.invoked.index: pair.completed.value
+        for pair in history.pairs()
+        if _is_bare_read(pair.invoked) and pair.outcome == "ok" and pair.completed is not None
+    }
+    return [
+        op
+        if (reply := replies.get(op.index)) is None
+        else replace(op, value=[reply[0], None] if _is_pair(reply) else reply)
+        for op in history
+    ]
+
+
+def _is_bare_read(op: Op) -> bool:
+    return op.f in ("read", "get") and op.key is None and op.value is None
 
 
 def _completion(op: Op, key: str) -> Op:

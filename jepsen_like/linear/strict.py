@@ -12,10 +12,11 @@ from quorate.jepsen_like.history import History, HistoryError, Pair, is_nemesis,
 from quorate.jepsen_like.verdict import judge
 
 from .check import MAX_STATES, MAX_STEPS, LinearResult, check_linearizable
-from .independent import is_independent
+from .independent import has_keys_in_replies, is_independent
 from .models import Model, Rules
 from .operations import has_reply, unsupported
 
+KEYS_LIMIT = 10  # that a message names
 _READS = ("read", "get")
 _BLIND_WRITES = ("write", "put", "append")
 _NEED_VALUES = (*_READS, "write")
@@ -40,11 +41,15 @@ def check_strictly(
     for op in history.observations():
         if op.f in model.functions and not is_nemesis(op.process):
             raise HistoryError(f"entry {op.index}: {not_invoked(op.process, op.f)}")
+    both_ways = LinearResult(judge("linearizable", [], 0, f"model {model.name}", doubts=[_BOTH_WAYS]))
     if independent is None and is_independent(history) is None:
-        return LinearResult(judge("linearizable", [], 0, f"model {model.name}", doubts=[_BOTH_WAYS]))
+        return both_ways
     result = check_linearizable(
         history, model, rules=rules, ignore=ignore, max_steps=max_steps, max_states=max_states
     )
+    # An order for a register of pairs is also one for each key, so only "invalid" depends on the reading.
+    if independent is None and result.verdict.outcome == "invalid" and has_keys_in_replies(history):
+        return both_ways
     pairs = [pair for pair in history.pairs() if not is_nemesis(pair.invoked.process)]
     known = [pair for pair in pairs if pair.invoked.f in model.functions]
     keys = {None, *(pair.invoked.key for pair in known)}
@@ -60,6 +65,15 @@ def check_strictly(
     if strange:
         names = unsupported(model, Counter(pair.invoked.f for pair in strange))
         doubts.append(f"{names}. Rename them, or use --ignore if they neither read nor change {model.noun}")
+    unread = _unread_keys(known, model, rules) if result else {}
+    if lost := [key for key, pairs in unread.items() if _reads_null_after_a_write(pairs)]:
+        doubts.append(
+            f"{_no_read_of(lost)}: null was read after an acknowledged write, which Jepsen's rules always accept. "
+            "To check that, use --rules porcupine"
+        )
+    if not doubts and unread:
+        summary = f"{result.verdict.summary} ({_no_read_of(list(unread))})"
+        return replace(result, verdict=replace(result.verdict, summary=summary))
     if not doubts and result and all(pair.invoked.f in _BLIND_WRITES for pair in known):
         summary = f"{result.verdict.summary} (none of them reads, so any order fits)"
         return replace(result, verdict=replace(result.verdict, summary=summary))
@@ -74,6 +88,36 @@ def _refuted_anyway(result: LinearResult, strange: Sequence[Pair]) -> bool:
     """Whether a key has no order, and none of the unknown operations can have changed it."""
     changed = {pair.invoked.key for pair in strange if pair.invoked.f not in _READS}
     return None not in changed and any(window.key not in changed for window in result.windows)
+
+
+def _unread_keys(known: Sequence[Pair], model: Model, rules: Rules) -> dict[str, list[Pair]]:
+    """Return the operations of each key that has reads, all of which were ignored."""
+    by_key: dict[str, list[Pair]] = {}
+    for pair in known:
+        if pair.invoked.key is not None:
+            by_key.setdefault(pair.invoked.key, []).append(pair)
+    return {
+        key: pairs
+        for key, pairs in by_key.items()
+        if (reads := [pair for pair in pairs if pair.invoked.f in _READS])
+        and all(model.effect(pair, rules) is None for pair in reads)
+    }
+
+
+def _reads_null_after_a_write(pairs: Sequence[Pair]) -> bool:
+    """For a key without a checked read. Other reads of null are what an empty register returns, so they hide nothing."""
+    done = [
+        (pair.invoked, pair.completed)
+        for pair in pairs
+        if pair.outcome == "ok" and pair.completed is not None
+    ]
+    written = min((reply.index for asked, reply in done if asked.f not in _READS), default=None)
+    return written is not None and any(asked.f in _READS and asked.index > written for asked, _ in done)
+
+
+def _no_read_of(keys: Sequence[str]) -> str:
+    more = f" and {len(keys) - KEYS_LIMIT:,} more" if len(keys) > KEYS_LIMIT else ""
+    return f"no read was checked of the key{'s' * (len(keys) > 1)} {', '.join(map(repr, keys[:KEYS_LIMIT]))}{more}"
 
 
 def _emptiness(known: Sequence[Pair]) -> list[str]:

@@ -74,7 +74,7 @@ def test_pairs_are_split_by_key(check: Check, form: Callable[[Sequence[Entry]], 
         (TWO_KEYS + done("cas", [0, [5, 2]]), "cas-register", INVALID),
         (done("write", 1) + done("cas", [1, [2, 3]]) + done("read", None, [2, 3]), "cas-register", VALID),
         (TWO_KEYS + done("read", None, [1, 5]), "cas-register", VALID),
-        (TWO_KEYS + done("read", None, [0, 1]), "cas-register", INVALID),
+        (TWO_KEYS + done("read", None, [0, 1]), "cas-register", UNKNOWN),
         (done("cas", [None, 1]) + done("cas", [1, 2]), "cas-register", VALID),
         (TWO_KEYS + done("read", [0, None], "timeout", "info") + done("read", [1, None], [1, 5]), "cas-register", VALID),
         (done("put", ["a", "x"]) + done("put", ["b", "y"]) + done("get", ["a", None], ["a", "x"]), "kv", VALID),
@@ -91,6 +91,8 @@ def test_the_values_show_their_form(check: Check, history: list[Entry], model: s
     ("history", "split", "plain"),
     [
         (TWO_KEYS + done("read", [0, 1]), VALID, INVALID),
+        (TWO_KEYS + done("read", None, type_="info", process=1) + done("read", None, [0, 1]), VALID, INVALID),
+        (TWO_KEYS + done("read", None, [0, 5]), INVALID, INVALID),
         (TWO_KEYS + done("cas", [[1, 5], [2, 2]]), INVALID, VALID),
         (done("write", 1) + done("read", [0, None], 1), NO_VERDICT, VALID),
     ],
@@ -141,6 +143,23 @@ def test_what_proves_nothing_is_unknown(
 ) -> None:
     code, told = check(history, *options)
     assert code == UNKNOWN and why in told
+
+
+@pytest.mark.parametrize(
+    ("of_key_1", "expected"),
+    [
+        (done("write", [1, 5]) + done("read", [1, None]), UNKNOWN),
+        (done("read", [1, None]) + done("write", [1, 5]), VALID),
+        (done("write", [1, 5], type_="info", process=1) + done("read", [1, None]), VALID),
+        (done("write", [1, 5]) + done("read", [1, None], type_="info"), VALID),
+    ],
+    ids=["null after a write", "null before it", "null after an unknown write", "unanswered"],
+)
+def test_a_key_whose_reads_were_all_ignored_is_named(
+    check: Check, of_key_1: list[Entry], expected: int
+) -> None:
+    code, told = check(done("write", [0, 1]) + done("read", [0, None], [0, 1]) + of_key_1)
+    assert code == expected and "no read was checked of the key '1'" in told
 
 
 def test_writes_alone_are_valid_with_a_warning(check: Check) -> None:
