@@ -30,6 +30,8 @@ class Hang(SimulationError):
 
 _ADVICE = {  # by a word in the name of what was used
     "the library": "Use the ports of the node's Runtime instead, so that the seed decides what happens.",
+    "SQLite": "It waits in real time, while the lock's holder cannot run. Hold one threading.Lock around each transaction.",
+    "second event loop": "Await the coroutine. In a thread, write `asyncio.run_coroutine_threadsafe(coroutine, loop).result()`.",
     "a thread": "Write `await asyncio.to_thread(function)`, or export the function with @quorate.only_one.",
     "an executor": "Write `await asyncio.to_thread(function)`, or pass None as the executor.",
     "subprocess": "In the test, replace the function that starts it with one that returns its result.",
@@ -81,6 +83,7 @@ _BETWEEN = frozenset(
         "socket",
         "ssl",
         "subprocess",
+        "tempfile",
         "threading",
         "uuid",
     ]
@@ -88,10 +91,33 @@ _BETWEEN = frozenset(
 
 
 def frame_of_caller(frame: Any) -> Any:
-    """Return the first frame, from this one outwards, that is neither in the simulation nor in `_BETWEEN`."""
+    """Return the first frame, from this one outwards, that is neither in the simulation nor in `_BETWEEN`.
+
+    The search ends at a frame that `runs_callbacks`, because the code that has started the loop is not the caller.
+    """
     while frame.f_back is not None and (package_of(frame) in _BETWEEN or in_simulation(frame)):
+        if runs_callbacks(frame):
+            break
         frame = frame.f_back
     return frame
+
+
+def runs_callbacks(frame: Any) -> bool:
+    """Whether the frame calls what was given to the loop, or to a simulated thread."""
+    return frame.f_code.co_qualname in ("SimLoop._run", "SimThread._run", "_settle") and in_simulation(frame)
+
+
+def calls_by_name(frame: Any, inner: Any, name: str) -> bool:
+    """Whether the code of `frame` names the function that it is calling. If not, it was given that function.
+
+    The call has led to the frame `inner`, and there to the function `name`.
+    """
+    names = [name]
+    while inner is not frame:
+        if not in_simulation(inner):
+            names = inner.f_code.co_qualname.split(".")
+        inner = inner.f_back
+    return any(one in frame.f_code.co_names for one in names)
 
 
 def frames_of_program(frame: Any) -> Iterator[Any]:
@@ -118,7 +144,12 @@ def place(frame: Any) -> str:
 def caller(frame: Any = None) -> str:
     """Return the user's own line that led to a call. If there is none, return the line of the library that made it."""
     frame = frame or sys._getframe(1)
-    return place(next(filter(_is_users, frames_of_program(frame)), frame_of_caller(frame)))
+    frame = next(filter(_is_users, frames_of_program(frame)), frame_of_caller(frame))
+    return (
+        "in a task, callback or thread that runs no function of yours"
+        if runs_callbacks(frame)
+        else place(frame)
+    )
 
 
 def _is_users(frame: Any) -> bool:

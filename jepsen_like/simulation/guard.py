@@ -3,7 +3,8 @@
 While a simulation runs, what a call does depends on the caller:
 
 * Users' code, and the packages that it calls, get the simulated result (`program.py`), or `NotSimulated`.
-* Quorate itself gets `NotSimulated`, because it has to use its ports.
+* Quorate itself gets `NotSimulated`, because it has to use its ports. A function that it was given, such as a
+  `default_factory`, counts as users' code. So does one that the loop calls directly.
 * Test tools, log handlers, imports and other threads get the real result.
 
 Logging and imports are real because they differ between a run and its replay, so they must not draw from the seed.
@@ -11,22 +12,36 @@ Not detected are extension modules that call the operating system directly, and 
 run. They make two runs of one seed differ in their trace hashes.
 """
 
+import asyncio
 import os
 import random
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import uuid
+from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, date, datetime, tzinfo
 from functools import cache, partial
+from multiprocessing.pool import Pool
+from queue import SimpleQueue
 from typing import Any
 
-from .errors import NotSimulated, frame_of_caller, frames_of_program, package_of, place
+from .errors import (
+    NotSimulated,
+    calls_by_name,
+    frame_of_caller,
+    frames_of_program,
+    package_of,
+    place,
+    runs_callbacks,
+)
 from .loop import SimLoop
 from .native import Attribute, ClassMethod, Method, Patch, Redirect
 from .program import RUNNING, Program, Waiter
@@ -37,7 +52,6 @@ _TOOLS = frozenset(
         "warnings",
         "traceback",
         "linecache",
-        "tempfile",
         "pytest",
         "_pytest",
         "pluggy",
@@ -51,13 +65,17 @@ _TOOLS = frozenset(
     ]
 )
 _TOOLS_WITH_CALLEES = frozenset(["importlib", "logging", "bdb"])
-_OWN_LOCKS = sys.stdlib_module_names | _TOOLS | {"quorate"}  # these hold no lock while they sleep
+_OWN_LOCKS = (
+    (sys.stdlib_module_names - {"contextlib"}) | _TOOLS | {"quorate"}
+)  # they hold no lock while they sleep
 _LOCKS: tuple[Any, ...] = type(threading.Lock()), type(threading.RLock())
 _WALL_CLOCKS = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
 _FORBIDDEN = (
     *((time, f"{name}{unit}", f"time.{name}{unit}()") for name in ("process_time", "thread_time") for unit in ("", "_ns")),
     (uuid, "uuid1", "uuid.uuid1()"),
     (threading.Thread, "start", "a thread"),
+    *((pool, "submit", "an executor of your own") for pool in (ThreadPoolExecutor, ProcessPoolExecutor)),
+    (Pool, "_check_running", "an executor of your own"),  # each of its ways to submit work begins with this
     (socket.socket, "__init__", "a socket"),
     *((socket, name, f"socket.{name}()") for name in ("socketpair", "getaddrinfo", "gethostbyname")),
     (subprocess.Popen, "__init__", "a subprocess"),
@@ -65,6 +83,7 @@ _FORBIDDEN = (
 )  # fmt: skip
 # As they are at import: a test may have replaced the attributes of the modules when the first simulation runs.
 _TIME, _OS, _RANDOM = dict(vars(time)), dict(vars(os)), dict(vars(random))
+_RUN = asyncio.runners.run.__code__
 
 Simulated = Callable[..., Any]
 """Gets the `Program`, the real function, and the arguments of the call."""
@@ -75,6 +94,8 @@ def guarded(loop: SimLoop) -> Iterator[None]:
     """Simulate the standard library in this thread until the end of the block. Raises what has ended the run early."""
     program, outer = Program(loop), RUNNING.program
     loop.executor = partial(_in_executor, program)
+    with suppress(OSError):
+        tempfile.gettempdir()  # its first call draws a name, which a replay in the same process would not
     with _patches().applied():
         program.seed(0)
         RUNNING.program = program
@@ -99,25 +120,33 @@ def running_program() -> Program:
 # -- who calls ---------------------------------------------------------------------------------------------
 
 
-def _program_of_caller(what: str) -> Program | None:
-    """Return None if the caller gets the real thing. Raises `NotSimulated` if the caller is the library."""
+def _program_of_caller(what: str, name: str) -> Program | None:
+    """Return None if the caller of the function `name` gets the real thing. Raises `NotSimulated` if it is the library."""
     program = RUNNING.program
     if program is None:
         return None
     frame = frame_of_caller(sys._getframe(1))
+    if runs_callbacks(frame):
+        return program
     if package_of(frame) in _TOOLS:
         return None
     if any(package_of(one) in _TOOLS_WITH_CALLEES for one in frames_of_program(frame)):
         return None
-    if package_of(frame) == "quorate" and not frame.f_globals["__name__"].startswith("quorate.integrations"):
+    if (
+        package_of(frame) == "quorate"
+        and not frame.f_globals["__name__"].startswith("quorate.integrations")
+        and calls_by_name(frame, sys._getframe(1), name)
+    ):
         raise NotSimulated(f"{what} in the library", place(frame))
     return program
 
 
 def _simulating(what: str, simulated: Simulated) -> Callable[[Any], Callable[..., Any]]:
     def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
+        name = getattr(real, "__name__", "")
+
         def call(*args: Any, **kwargs: Any) -> Any:
-            program = _program_of_caller(what)
+            program = _program_of_caller(what, name)
             return real(*args, **kwargs) if program is None else simulated(program, real, *args, **kwargs)
 
         return call
@@ -142,12 +171,12 @@ def _fail(error: BaseException) -> None:
 
 def _clocks() -> Iterator[Patch]:
     def by_id(program: Program, clock: int) -> float:
-        return program.place().wall() if clock in _WALL_CLOCKS else program.place().monotonic()
+        return program.place().read_wall() if clock in _WALL_CLOCKS else program.place().read_monotonic()
 
     readers: dict[str, Callable[..., float]] = {
-        "time": lambda program: program.place().wall(),
-        "monotonic": lambda program: program.place().monotonic(),
-        "perf_counter": lambda program: program.place().monotonic(),
+        "time": lambda program: program.place().read_wall(),
+        "monotonic": lambda program: program.place().read_monotonic(),
+        "perf_counter": lambda program: program.place().read_monotonic(),
         "clock_gettime": by_id,
     }
     for name, read in readers.items():
@@ -184,18 +213,22 @@ def _now_by_default(position: int, now: Callable[[], object], real: Callable[...
 
 
 def _now(real: Callable[..., datetime], cls: type[datetime], tz: tzinfo | None = None) -> datetime:
-    program = _program_of_caller("datetime.now()")
-    return real(tz) if program is None else cls.fromtimestamp(program.place().wall(), tz)
+    program = _program_of_caller("datetime.now()", "now")
+    return real(tz) if program is None else cls.fromtimestamp(program.place().read_wall(), tz)
 
 
 def _utcnow(real: Callable[[], datetime], cls: type[datetime]) -> datetime:
-    program = _program_of_caller("datetime.utcnow()")
-    return real() if program is None else cls.fromtimestamp(program.place().wall(), UTC).replace(tzinfo=None)
+    program = _program_of_caller("datetime.utcnow()", "utcnow")
+    return (
+        real()
+        if program is None
+        else cls.fromtimestamp(program.place().read_wall(), UTC).replace(tzinfo=None)
+    )
 
 
 def _today(real: Callable[[], date], cls: type[date]) -> date:
-    program = _program_of_caller("date.today()")
-    return real() if program is None else cls.fromtimestamp(program.place().wall())
+    program = _program_of_caller("date.today()", "today")
+    return real() if program is None else cls.fromtimestamp(program.place().read_wall())
 
 
 # -- randomness --------------------------------------------------------------------------------------------
@@ -212,7 +245,7 @@ def _randomness(outside: random.Random) -> Iterator[Patch]:
 
     def seeding(real: Callable[..., None]) -> Callable[..., None]:
         def seed(self: object, value: object = None) -> None:
-            if value is None and (program := _program_of_caller("random.Random() without a seed")):
+            if value is None and (program := _program_of_caller("random.Random() without a seed", "seed")):
                 value = int.from_bytes(program.entropy.token(16))
             real(self, value)
 
@@ -225,13 +258,18 @@ def _randomness(outside: random.Random) -> Iterator[Patch]:
         yield Attribute(_RANDOM[name].__self__, name, partial(lambda name, _: _RANDOM[name], name))
         yield Redirect(_RANDOM[name], partial(drawing, name))
     yield Method(random.Random.__mro__[1], "seed", seeding)
+    if names := getattr(
+        tempfile, "_RandomNameSequence", None
+    ):  # it keeps one generator for the whole process
+        drawn = _simulating("a temporary file", lambda program, *_: program.entropy.token(4).hex())
+        yield Attribute(names, "__next__", drawn)
 
 
 # -- threads and processes ---------------------------------------------------------------------------------
 
 
 def _in_executor(program: Program, executor: object, function: Callable[..., Any], *args: object) -> Any:
-    _program_of_caller("a thread")
+    _program_of_caller("a thread", "run_in_executor")
     if executor is not None:
         raise NotSimulated("an executor of your own")
     return program.in_thread(function, *args)
@@ -240,7 +278,7 @@ def _in_executor(program: Program, executor: object, function: Callable[..., Any
 def _waiting(real: Callable[[], object]) -> Callable[[], object]:
     def allocate() -> object:
         waits = sys._getframe(1).f_code is threading.Condition.wait.__code__ and not CURRENT.starts
-        program = _program_of_caller("a wait") if waits else None
+        program = _program_of_caller("a wait", "wait") if waits else None
         return real() if program is None else Waiter(program)
 
     return allocate
@@ -249,11 +287,39 @@ def _waiting(real: Callable[[], object]) -> Callable[[], object]:
 def _locking(real: Callable[..., bool], _: object) -> Callable[..., bool]:
     def acquire(lock: object, *args: Any, **kwargs: Any) -> bool:
         program = RUNNING.program
-        if program is None or package_of(sys._getframe(1)) in _OWN_LOCKS:
+        if program is None or (
+            package_of(frame := sys._getframe(1)) in _OWN_LOCKS and not runs_callbacks(frame)
+        ):
             return real(lock, *args, **kwargs)
         return program.acquire(lock, real, *args, **kwargs)
 
     return acquire
+
+
+def _second_loop(program: Program, real: object, loop: Any, *args: object, **kwargs: object) -> None:
+    """Refuse the loop, and leave nothing whose finalizer raises or warns at some later moment."""
+    loop._closed = True
+    frame: Any = sys._getframe()
+    while frame is not None and frame.f_code is not _RUN:
+        frame = frame.f_back
+    if frame is not None and asyncio.iscoroutine(main := frame.f_locals["main"]):
+        main.close()
+    raise NotSimulated("a second event loop")
+
+
+def _sqlite() -> Iterator[Patch]:
+    """SQLite waits for a lock in C, while no simulated thread can release it. Only the error that follows can be seen."""
+    try:
+        from sqlite3 import OperationalError
+    except ImportError:  # Python can be built without it
+        return
+
+    def failed(program: Program, real: Callable[..., None], error: Exception, *args: object) -> None:
+        if args == ("database is locked",) and program.has_threads:
+            raise NotSimulated("a wait for a lock of SQLite")
+        real(error, *args)
+
+    yield Attribute(OperationalError, "__init__", _simulating("SQLite", failed))
 
 
 def _signal(program: Program, real: object, number: int, handler: object) -> object:
@@ -281,6 +347,9 @@ class _Patches:
                 for kind in _LOCKS
                 for name in ("acquire", "__enter__")
             ),
+            Method(SimpleQueue, "get", _simulating("a wait", Program.get)),
+            *_sqlite(),
+            Attribute(BaseSelectorEventLoop, "__init__", _simulating("a second event loop", _second_loop)),
             Attribute(signal, "signal", _simulating("a signal", _signal)),
             Attribute(socket, "gethostname", _simulating("socket.gethostname()", _host_name)),
             *(

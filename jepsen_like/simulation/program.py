@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
 from functools import partial
+from queue import Empty
 from typing import Any, TypeVar
 
 from quorate.core.logs import log_fields
@@ -25,8 +26,28 @@ T = TypeVar("T")
 
 POOL_THREADS = 32  # of one process; the most that asyncio's default executor has
 THREAD_START_S = (WAKE_S, 0.001)
-LOCK_LOOK_S = 0.005  # between two attempts to acquire a lock
+LOCK_LOOK_S = 0.005  # between two attempts to acquire a lock, or to get from a `SimpleQueue`
+WALL_TICK_S = 2e-6  # shows in a `datetime`, although a float of the wall clock is rounded
+MONOTONIC_TICK_S = 1e-8
 _SEED = random.seed
+
+
+class Ticking:
+    """A clock as users' code reads it. If it has not advanced since the last reading, it gains `tick_s` for good.
+
+    So a measured duration is never zero, and never shorter than a sleep in it.
+    """
+
+    def __init__(self, read: Callable[[], float], tick_s: float) -> None:
+        self._read, self._tick_s = read, tick_s
+        self._last_s: float | None = None
+        self._ticks = 0
+
+    def __call__(self) -> float:
+        now_s = self._read()
+        self._ticks += now_s == self._last_s
+        self._last_s = now_s
+        return now_s + self._ticks * self._tick_s
 
 
 class Place:
@@ -48,6 +69,8 @@ class Place:
         self.signal: Callable[[int, Any], object] | None = None  # installs a handler, in a child
         self.pool: deque[SimThread] = deque()  # the calls that wait for a thread
         self.pool_threads = 0
+        self.read_wall = Ticking(self.wall, WALL_TICK_S)
+        self.read_monotonic = Ticking(self.monotonic, MONOTONIC_TICK_S)
         self._loop = loop
 
     @property
@@ -98,6 +121,10 @@ class Program:
         self._places: dict[Group | None, Place] = {None: Place(loop, self.outside, None, None)}
         self._threads: dict[SimThread, None] = {}
         self._holders: dict[object, tuple[Place, SimThread | None]] = {}  # the last of each lock
+
+    @property
+    def has_threads(self) -> bool:
+        return bool(self._threads)
 
     def seed(self, seed: int) -> None:
         """Start all random numbers again, also those of the module `random`."""
@@ -162,6 +189,21 @@ class Program:
             self.sleep(LOCK_LOOK_S)
         self._holders[lock] = place, thread
         return True
+
+    def get(self, real: Callable[..., T], queue: Any, block: bool = True, timeout: float | None = None) -> T:
+        """Get an item from a `SimpleQueue`, which would wait in C."""
+        if not block or not queue.empty() or (timeout is not None and timeout <= 0):
+            return real(queue, block, timeout)
+        place = self.place()
+        if CURRENT.thread is None:
+            if timeout is None or place.group is None:
+                raise NotSimulated("a wait for a thread that blocks the event loop")
+            self.sleep(timeout)
+            raise Empty
+        until_s = float("inf") if timeout is None else place.now() + timeout / place.rate
+        while queue.empty() and place.now() < until_s:
+            self.sleep(min(LOCK_LOOK_S, (until_s - place.now()) * place.rate))
+        return real(queue, False)
 
     def thread(self, place: Place, function: Callable[[], object], fields: Mapping[str, object]) -> SimThread:
         """Return a thread that calls `function` after its first `wake`."""

@@ -2,12 +2,14 @@
 
 import asyncio
 import concurrent.futures
+import gc
 import http.client
 import logging
 import os
 import random
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -15,8 +17,11 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime
+from functools import partial
+from multiprocessing.pool import ThreadPool
+from pathlib import Path
 
 import pytest
 
@@ -37,7 +42,7 @@ FORBIDDEN: dict[str, Callable[[], object]] = {
     "a signal": lambda: signal.signal(signal.SIGUSR1, signal.getsignal(signal.SIGUSR1)),
     "a subprocess ": lambda: os.system("true"),
     "a thread": lambda: threading.Thread(target=print).start(),
-    "a thread ": lambda: concurrent.futures.ThreadPoolExecutor(1).submit(int),
+    "an executor": lambda: concurrent.futures.ThreadPoolExecutor(1).submit(int),
     "a socket": lambda: closed(socket.socket()),
     "socket.socketpair": lambda: closed(*socket.socketpair()),
     "socket.getaddrinfo": lambda: socket.getaddrinfo("localhost", 1),
@@ -97,6 +102,49 @@ def test_what_is_asked_of_the_loop_is_an_error_that_names_the_line(act: Callable
         NotSimulated, match=rf"test_guard\.py:{act.__code__.co_firstlineno + 1} in {act.__name__}\)"
     ):
         simulate(act)  # type: ignore[arg-type]  # they are coroutine functions
+
+
+def test_a_pool_whose_threads_began_before_the_run_is_an_error_too() -> None:
+    async def main(pool: object, method: str) -> None:
+        getattr(pool, method)(int)
+
+    with concurrent.futures.ThreadPoolExecutor(1) as executor, ThreadPool(1) as pool:
+        executor.submit(int).result()
+        for way in ((executor, "submit"), (pool, "apply_async")):
+            with pytest.raises(NotSimulated, match=r"an executor .*test_guard\.py:\d+ in main"):
+                simulate(partial(main, *way))
+
+
+def test_a_wait_for_a_lock_of_sqlite_is_an_error_that_names_the_line(tmp_path: Path) -> None:
+    def write() -> None:
+        with closing(sqlite3.connect(tmp_path / "db", timeout=0.01)) as connection, suppress(sqlite3.Error):
+            connection.execute("begin immediate")
+            time.sleep(1)
+
+    async def main() -> None:
+        await asyncio.gather(asyncio.to_thread(write), asyncio.to_thread(write))
+
+    line = write.__code__.co_firstlineno + 2
+    with pytest.raises(NotSimulated, match=rf"SQLite.*test_guard\.py:{line} in write.*threading\.Lock"):
+        simulate(main)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_second_event_loop_is_an_error_that_leaves_no_finalizer_to_fail(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Pytest parses source to report such a failure, which breaks an `ast.parse` that CPython 3.11 has interrupted for it."""
+    failures: list[object] = []
+    gc.collect()
+    monkeypatch.setattr(sys, "unraisablehook", failures.append)
+
+    async def main() -> None:
+        await asyncio.to_thread(lambda: asyncio.run(asyncio.sleep(1)))
+
+    with pytest.raises(NotSimulated, match=r"event loop .*test_guard\.py.*run_coroutine_threadsafe"):
+        simulate(main)
+    gc.collect()
+    assert not failures
 
 
 def test_generators_with_a_seed_and_logging_and_temporary_names_of_tools_are_allowed(

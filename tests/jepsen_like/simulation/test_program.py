@@ -7,13 +7,15 @@ import random
 import secrets
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from random import choice
 from time import monotonic, sleep
@@ -78,7 +80,7 @@ def wall_clocks() -> list[float]:
 def test_each_spelling_reads_the_wall_clock_of_its_own_node() -> None:
     async def read(sim: Simulation, name: str) -> float:
         wall = sim.clock_of(name).wall()
-        assert wall_clocks() == pytest.approx([wall] * 11, abs=1e-5)
+        assert wall_clocks() == pytest.approx([wall] * 11, abs=1e-4)
         assert (time.gmtime(), time.localtime(None)) == (time.gmtime(wall), time.localtime(wall))
         assert time.strftime("%F %T") == time.strftime("%F %T", time.localtime(wall))
         assert time.ctime() == time.asctime() == time.ctime(wall)
@@ -104,7 +106,7 @@ def test_a_datetime_is_still_a_datetime() -> None:
 
     async def work(sim: Simulation) -> None:
         assert type(datetime.now()) is type(Order().when) is datetime and type(Mine.now()) is Mine
-        assert Codec().decode(Codec().encode(datetime.now(UTC))) == datetime.now(UTC)
+        assert Codec().decode(Codec().encode(moment := datetime.now(UTC))) == moment
         with pytest.raises(TypeError, match="tzinfo"):
             datetime.now("UTC")  # type: ignore[arg-type]  # the mistake
 
@@ -146,6 +148,76 @@ def test_the_seed_decides_each_kind_of_draw() -> None:
 
     first, again, other = on_a_node(work), on_a_node(work), on_a_node(work, seed=2)
     assert first == again and len({*first, *other}) == 2 * len(first)
+
+
+def test_the_seed_decides_the_names_of_temporary_files(tmp_path: Path) -> None:
+    async def work(sim: Simulation) -> tuple[str, str]:
+        with (
+            tempfile.TemporaryDirectory(dir=tmp_path) as folder,
+            tempfile.NamedTemporaryFile(dir=folder) as file,
+        ):
+            return folder, file.name
+
+    assert on_a_node(work) == on_a_node(work) != on_a_node(work, seed=2)
+
+
+@pytest.mark.parametrize("read", [time.time, time.perf_counter, time.monotonic_ns, datetime.now])
+def test_no_two_readings_of_a_clock_are_equal(read: Callable[[], Any]) -> None:
+    async def work(sim: Simulation) -> list[Any]:
+        readings = [read() for _ in range(500)]
+        await asyncio.sleep(1e-6)
+        return [*readings, read()]
+
+    readings = on_a_node(work)
+    assert readings == sorted(set(readings)) == on_a_node(work)
+
+
+def called_by(module: str, function: Callable[..., Any], *args: object) -> Any:
+    """Call a function from a frame of this module."""
+    return eval("function(*args)", {"__name__": module, "function": function, "args": args})
+
+
+@pytest.mark.parametrize("runner", ["quorate.jepsen_like.testing", "_pytest.python", "mine"])
+def test_a_task_or_callback_without_a_frame_of_the_user_is_simulated_whoever_runs_the_loop(
+    runner: str,
+) -> None:
+    async def main() -> None:
+        readings: list[float] = []
+        asyncio.get_running_loop().call_soon(readings.extend, islice(iter(time.time, None), 1))
+        readings += await asyncio.gather(asyncio.to_thread(time.time))
+        readings.append(await asyncio.wait_for(asyncio.to_thread(time.time), 1))
+        readings.append(await asyncio.create_task(asyncio.to_thread(time.time)))
+        assert readings == pytest.approx([EPOCH_S] * 4, abs=1)
+
+    called_by(runner, simulate, main)
+
+
+@pytest.mark.parametrize("function", [uuid4, time.time, random.random, UTC_NOW, partial(os.urandom, 4)])
+def test_a_function_that_the_user_has_given_to_the_library_is_simulated(
+    function: Callable[[], object],
+) -> None:
+    async def main() -> object:
+        return called_by("quorate.core.values", function)
+
+    assert simulate(main) == simulate(main)
+
+
+def test_a_lock_is_simulated_also_if_other_code_acquires_it_for_the_user() -> None:
+    lock = threading.Lock()
+
+    def hold() -> None:
+        with ExitStack() as stack:
+            stack.enter_context(lock)
+            sleep(1)
+
+    async def work(sim: Simulation) -> None:
+        holding = asyncio.gather(asyncio.to_thread(hold), asyncio.to_thread(hold))
+        await asyncio.sleep(0.1)
+        assert await asyncio.to_thread(lock.acquire, timeout=3)
+        lock.release()
+        await holding
+
+    on_a_node(work)
 
 
 def test_a_users_own_seed_gives_the_usual_numbers_and_no_repeated_ids() -> None:
@@ -221,9 +293,10 @@ def test_a_thread_passes_on_its_error_and_outlives_a_cancellation() -> None:
     on_a_node(work)
 
 
-def test_threads_wait_for_queues_events_and_the_loop_in_simulated_time() -> None:
+@pytest.mark.parametrize("kind", [queue.Queue, queue.SimpleQueue])
+def test_threads_wait_for_queues_events_and_the_loop_in_simulated_time(kind: Any) -> None:
     async def work(sim: Simulation) -> None:
-        items: queue.Queue[int] = queue.Queue()
+        items: queue.Queue[int] = kind()
         loop, began = asyncio.get_running_loop(), monotonic()
 
         def consume() -> int:
@@ -317,7 +390,7 @@ def test_a_loop_that_never_sleeps_is_an_error_with_its_line(monkeypatch: pytest.
     monkeypatch.setattr(threads, "STUCK_S", 0.3)
 
     def spin() -> None:
-        until = time.time() + 1
+        until = time.time() + DAY_S
         while time.time() < until:
             pass
 
