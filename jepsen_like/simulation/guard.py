@@ -43,7 +43,7 @@ from .errors import (
     runs_callbacks,
 )
 from .loop import SimLoop
-from .native import Attribute, ClassMethod, Method, Patch, Redirect
+from .native import Attribute, ClassMethod, Method, Patch, Redirect, require_safety
 from .program import RUNNING, Program, Waiter
 from .threads import CURRENT
 
@@ -378,6 +378,7 @@ class _Patches:
                     self._undo.close()
 
     def _apply(self) -> None:
+        require_safety()
         with ExitStack() as undo:
             self._outside.setstate(random.getstate())
             undo.callback(lambda: random.setstate(self._outside.getstate()))

@@ -10,6 +10,7 @@ install its compiled extension. This module needs only `ctypes`, and two structu
 
 import ctypes
 import gc
+import sys
 from collections.abc import Callable
 from ctypes import POINTER, c_char_p, c_int, c_ssize_t, c_void_p, py_object
 from functools import cache
@@ -73,6 +74,15 @@ def _keep(value: object) -> int:
     """Add a reference that C code owns, and return the address."""
     _api("Py_IncRef", None, py_object)(py_object(value))
     return id(value)
+
+
+def require_safety() -> None:
+    """Raise `SimulationError` if another thread could call a function that is half replaced, which can crash Python."""
+    if not getattr(sys, "_is_gil_enabled", lambda: True)() and len(sys._current_frames()) > 1:
+        raise SimulationError(
+            "a simulation cannot begin on free-threaded Python while other threads exist. "
+            "Set PYTHON_GIL=1, or end those threads first."
+        )
 
 
 def raise_in(thread: int, error: type[BaseException]) -> None:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any
 
-from .errors import Hang, caller, frames_of_program, package_of
+from .errors import Hang, caller, frame_of_caller, frames_of_program, package_of
 from .loop import SimLoop
 from .native import raise_in
 
@@ -26,6 +26,7 @@ CAUGHT = (
     10,
     100,
 )  # if a thread catches `Over` this often, it is raised in the handler; and the thread is given up
+LOOKS = 100  # at the stack of a running thread, for a whole one
 _DEBUGGERS = ("bdb", "pdb", "pydevd", "_pydevd_bundle", "debugpy")
 _START = threading.Thread.start
 
@@ -173,7 +174,13 @@ class SimThread:
                 self._back.release()
 
     def _frame(self) -> Any:
-        return sys._current_frames().get(self._thread.ident or 0) or sys._getframe()
+        """Return where the thread is. It may be running, and a generator that has yielded meanwhile has no caller."""
+        frame = None
+        for _ in range(LOOKS):
+            frame = frame_of_caller(sys._current_frames().get(self._thread.ident or 0) or sys._getframe())
+            if frame.f_back is not None:
+                break
+        return frame
 
 
 def _raise_in_next_line(frame: Any, event: str, argument: object) -> Any:

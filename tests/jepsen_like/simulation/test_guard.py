@@ -27,6 +27,11 @@ import pytest
 
 from quorate.core import RealClock, real_runtime
 from quorate.jepsen_like.simulation import NotSimulated, simulate
+from quorate.jepsen_like.simulation.errors import SimulationError
+
+needs_gil = pytest.mark.skipif(
+    not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="it has other threads"
+)
 
 
 def closed(*sockets: socket.socket) -> None:
@@ -104,6 +109,7 @@ def test_what_is_asked_of_the_loop_is_an_error_that_names_the_line(act: Callable
         simulate(act)  # type: ignore[arg-type]  # they are coroutine functions
 
 
+@needs_gil
 def test_a_pool_whose_threads_began_before_the_run_is_an_error_too() -> None:
     async def main(pool: object, method: str) -> None:
         getattr(pool, method)(int)
@@ -186,6 +192,17 @@ def test_the_library_itself_gets_no_clock_and_no_randomness(act: Callable[[], ob
         simulate(main)
 
 
+def test_without_the_gil_a_run_is_refused_while_another_thread_exists(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False, raising=False)
+    with concurrent.futures.ThreadPoolExecutor(1) as executor:
+        executor.submit(int).result()
+        with pytest.raises(SimulationError, match="PYTHON_GIL=1"):
+            simulate(lambda: asyncio.sleep(0))
+
+
+@needs_gil
 def test_other_threads_go_by_the_real_world_meanwhile() -> None:
     results: list[float] = []
     entered, read = threading.Lock(), threading.Lock()
