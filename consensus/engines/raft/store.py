@@ -100,7 +100,9 @@ class RaftStore(StoreClient):
         config: RaftStoreConfig,
     ) -> None:
         timing = config.timing
-        self._detours = transport = Detours(name, transport, self._cluster_id, timing.election_s)
+        self._detours = transport = Detours(
+            name, transport, self._cluster_id, timing.election_s, timing.heartbeat_s / 2
+        )
         self._transport = transport
         super().__init__(
             holder=Holder(name, data_dir.open_count, SessionFile(data_dir)),
@@ -394,6 +396,8 @@ class RaftStore(StoreClient):
         """Process a message from another node's store. Raises `DecodeError` if it is invalid."""
         if self._stopped is not None:
             return
+        if peer in (unheard := self._detours.unheard):
+            unheard[peer] = 0
         if channel is StoreChannel.RAFT:
             self._receive_raft(peer, payload)
         else:
@@ -526,6 +530,15 @@ class RaftStore(StoreClient):
         if leader != self._leader:
             self._member_service.leader_changed(leader)
         self._leader_is(leader, term)
+        self._expect_heartbeats()
+
+    def _expect_heartbeats(self) -> None:
+        """A leader hears all replicas, and they hear it. Without a leader, nothing changes: the last one may be cut off."""
+        leader = self._replica.leader
+        if leader == self._name:
+            self._detours.expect(set(map(name_of, self._replica.raft.configuration.members)))
+        elif leader is not None:
+            self._detours.expect([leader])
 
     # Time and shutdown
 
@@ -550,6 +563,7 @@ class RaftStore(StoreClient):
         configuration = self._replica.raft.configuration
         if configuration is not self._linked_for and configuration.voters:
             self._linked_for = configuration
+            self._expect_heartbeats()
             self._transport.keep_linked(set(map(name_of, configuration.members)))
             self._transport.joined(self._data_dir.cluster_id)
         self._leader_service.tick()
