@@ -178,8 +178,6 @@ class Nemesis:
 
     async def _carry_out(self, fault: Fault, begun_s: float) -> None:
         await sleep(self._sim.clock, begun_s + fault.at_s - self._sim.now)
-        while self.held:
-            await sleep(self._sim.clock, LOOK_S)
         try:
             injector = await self._prepare(fault)
         except Inapplicable as error:
@@ -198,12 +196,19 @@ class Nemesis:
             self._close(injector)
 
     async def _prepare(self, fault: Fault) -> FaultInjector:
-        """Wait for the fault's moment, if it has one, and choose its nodes. Raises `Inapplicable`."""
+        """Wait until the fault may begin, and choose its nodes. Raises `Inapplicable`.
+
+        If its moment comes while the nemesis is held, it waits for another one afterwards.
+        """
+        while self.held:
+            await sleep(self._sim.clock, LOOK_S)
         if fault.moment is None:
             return make_injector(self._context, fault)
         reached = await self._context.moments.wait(fault.moment)
         if reached is None:
             raise Inapplicable("its moment did not come")
+        if self.held:
+            return await self._prepare(fault)
         injector = make_injector(self._context, self._context.moments.aim(fault, reached.node))
         injector.occasion = (
             f"{1000 * fault.moment.delay_s:g} ms after {reached.node} reached {reached.mark!r}"

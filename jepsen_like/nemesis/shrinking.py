@@ -146,6 +146,10 @@ def _ddmin_steps(items: tuple[T, ...]) -> Steps[T]:
 
 
 def _shrink_steps(plan: Plan) -> Steps[Fault]:
+    # Aimed faults are many, and the moments of most never come.
+    timed = tuple(fault for fault in plan if fault.moment is None)
+    if len(timed) < len(plan) and (yield timed):
+        plan = timed
     plan = yield from _ddmin_steps(plan)
     for position in range(len(plan)):
         plan = yield from _shorten(plan, position)

@@ -127,3 +127,25 @@ def test_a_drain_cancels_the_work_on_the_node_before_it_closes() -> None:
         assert events == [f"{step} {name}" for name in ("n2", "n1") for step in steps]
 
     on_a_cluster(body, nodes=3)
+
+
+def test_an_aimed_fault_lets_its_moment_pass_while_the_nemesis_is_held() -> None:
+    async def body(sim: Simulation) -> None:
+        nemesis = Nemesis(sim, [replace(AIMED, moment=Moment(1.0, "shop", delay_s=0.003))])
+        running = asyncio.create_task(nemesis.run())
+        for held, name in ((True, "n2"), (False, "n3")):
+            await sim.run_for(0.2)
+            assert not nemesis.records
+            nemesis.held = held
+            await sim.run_for(0.2)
+            await sim.start(name, sell())
+        await running
+        assert [record.nodes for record in nemesis.records] == [("n3",)]
+
+    on_a_cluster(body, nodes=3)
+
+
+def test_shrinking_first_tries_without_the_aimed_faults() -> None:
+    cause = Fault(0.0, "kill-all", 1.0)
+    aimed = [replace(AIMED, at_s=float(at_s)) for at_s in range(10)]
+    assert shrink([*aimed[:5], cause, *aimed[5:]], lambda plan: cause in plan, tries=2) == (cause,)
