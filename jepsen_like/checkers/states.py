@@ -8,7 +8,7 @@ A state is a set of numbered changes. Each change has two halves, a debit and a 
     state    {"owner": str, "debits": [...], "credits": [...], "start": bool}    an instance has this, between two messages
 
 A deletion is a pair of f "delete". If the object retires, the value is {"owner": str, "guarded": bool}. A `guarded` deletion cannot
-remove what is written after it, even if its outcome is unknown.
+remove what is written after it, even if its outcome is unknown. Each deletion acts at most once, and on the whole state.
 """
 
 from collections import Counter
@@ -59,6 +59,9 @@ class _Object:
     _starts: dict[str, int] = field(default_factory=dict)  # by instance: its first entry
     _changes: dict[int, Op] = field(default_factory=dict)
     _handed: set[int] = field(default_factory=set)
+    _acted: dict[int, Op] = field(
+        default_factory=dict
+    )  # by position in `deletions`: the first state that showed it
     _reported: set[int] = field(default_factory=set)
 
     def problems(self) -> Iterator[str]:
@@ -101,9 +104,16 @@ class _Object:
                 yield change, f"(entry {begun.index}) is only half in {where}"
             elif (deleted := self._deleted(begun, state)) is not None:
                 yield change, f"(entry {begun.index}) was deleted (entry {deleted.index}), but is in {where}"
-        for change, saved in self.saved.items():
-            if change not in present and not self._may_be_deleted(self._changes.get(change), state):
-                yield change, f"was saved (entry {saved.index}), but is not in {where}"
+        oldest = min((self._age(one) for one in present if one in self._changes), default=(inf, inf))
+        # The newest first, because its deletion explains the older ones, too.
+        for change in sorted(self.saved.keys() - present.keys(), key=self._age, reverse=True):
+            if not (self._age(change) < oldest and self._explain_loss(self._changes[change], state)):
+                yield change, f"was saved (entry {self.saved[change].index}), but is not in {where}"
+
+    def _age(self, change: int) -> tuple[float, float]:
+        """Orders the changes by their instances, and within each. Those that were never made are last."""
+        begun = self._changes.get(change)
+        return (inf, inf) if begun is None else (self._starts[begun.value["owner"]], begun.index)
 
     def _deleted(self, begun: Op, state: Op) -> Op | None:
         """The end of a deletion that came after a change, and before the start of the instance with this state."""
@@ -118,9 +128,25 @@ class _Object:
                 return end
         return None
 
-    def _may_be_deleted(self, begun: Op | None, state: Op) -> bool:
-        earlier = [pair for pair in self.deletions if pair.invoked.index < state.index]
-        return begun is not None and any(self._may_delete(pair, begun) for pair in earlier)
+    def _explain_loss(self, begun: Op, state: Op) -> bool:
+        """Whether a deletion may have removed a change from this state. If it takes a further one, that has now acted."""
+        started, unused = self._starts[begun.value["owner"]], []
+        for place, pair in enumerate(self.deletions):
+            if pair.invoked.index < state.index and self._may_delete(pair, begun):
+                if (shown := self._acted.get(place)) is None:
+                    unused.append(place)
+                elif begun.index < shown.index or started < self._starts[shown.value["owner"]]:
+                    return True
+        if unused:  # keep those that could explain the most later
+            self._acted[min(unused, key=lambda place: self._acts_until(self.deletions[place]))] = state
+        return bool(unused)
+
+    def _acts_until(self, deletion: Pair) -> float:
+        """A deletion cannot remove the changes of an instance that starts at this entry, or later."""
+        asked = deletion.invoked
+        if asked.value is None:
+            return self._next_life(deletion)
+        return asked.index if deletion.outcome == "ok" or asked.value["guarded"] else inf
 
     def _may_delete(self, deletion: Pair, begun: Op) -> bool:
         """Work in progress goes on during a deletion, and is deleted too. But after `retire`, no message begins until it is over."""

@@ -69,6 +69,24 @@ VALID = {
         saved(2),
         starts("b"),
     ],
+    "each of two deletions acts": [
+        DELETES,
+        UNKNOWN,
+        DELETES,
+        OK,
+        starts("b"),
+        begins("b", 2),
+        saved(2),
+        starts("c"),
+    ],
+    "a deleted change is reported late": [
+        begins("a", 2),
+        DELETES,
+        UNKNOWN,
+        starts("b"),
+        saved(2),
+        starts("c"),
+    ],
     "one from outside takes its turn": [DELETES, begins("a", 2), saved(2), OK, starts("b")],
 }
 
@@ -96,6 +114,18 @@ INVALID = {
     ),
     "a change of the next life": (
         [retires("a"), OK, starts("b"), begins("b", 2, message=False), saved(2), starts("c")],
+        "2 was saved",
+    ),
+    "a deletion of unknown outcome acts once": (
+        [DELETES, UNKNOWN, starts("b"), begins("b", 2), saved(2), starts("c")],
+        "2 was saved",
+    ),
+    "so does one that is acknowledged late": (
+        [DELETES, starts("b"), OK, begins("b", 2), saved(2), starts("c")],
+        "2 was saved",
+    ),
+    "a deletion takes the whole state": (
+        [begins("a", 2), saved(2), DELETES, UNKNOWN, starts("b", 1)],
         "2 was saved",
     ),
     "also after one from outside": (
