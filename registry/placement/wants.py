@@ -47,7 +47,8 @@ from quorate.registry.records.singleton_records import SingletonSpec, decode_own
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
-LOOK_S = 0.05  # how often to look whether a removed singleton has stopped
+JOINING_S = 3.0  # until a node that has just opened has a record
+LOOK_S = 0.05  # how often to look whether a removed singleton has stopped, or a node has joined
 STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then the message in progress
 
 
@@ -249,10 +250,15 @@ class Wants:
         await self._change(name, pinned, timeout_s)
 
     async def _member(self, node: str, timeout_s: float | None) -> Member:
-        item = await self._store.get(member_key(node), timeout_s=timeout_s)
-        if item is None:
-            nodes = ", ".join(sorted(self._directory.members))
-            raise SingletonError(f"there is no node {node!r}, so nothing was moved; running nodes: {nodes}")
+        """Return the record of a node. One that runs may be about to write it."""
+        until = self._clock.monotonic() + (JOINING_S if timeout_s is None else min(JOINING_S, timeout_s))
+        while (item := await self._store.get(member_key(node), timeout_s=timeout_s)) is None:
+            runs = node == self._node.name or self._node.is_linked(node)
+            if not runs or self._clock.monotonic() >= until:
+                why = f"the node {node!r} is not a member now" if runs else f"there is no node {node!r}"
+                nodes = ", ".join(sorted(self._directory.members))
+                raise SingletonError(f"{why}, so nothing was moved; running nodes: {nodes}")
+            await sleep(self._clock, LOOK_S)
         return decode_member(self._codec, item)
 
     async def pause(self, name: object, timeout_s: float | None, *, paused: bool) -> None:
