@@ -65,6 +65,8 @@ class LagMemory:
     def record(self, now: float) -> bool:
         """Record that the replica lags. Returns True if that is new, so that it should step down."""
         new, self._until = now >= self._until, now + self._span_s
+        if new:
+            reachable("raft: a leader that lags steps down")
         return new
 
 

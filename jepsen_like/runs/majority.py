@@ -16,7 +16,7 @@ reach each other. Clock faults do not count, since they stay within what the lib
 `settle_s` and `patience_s` together, the rule does not apply.
 
 A leader steps down for late replies only once within `LAG_MEMORY`, and then stays (`consensus/raft/leader.py`). So a fault that
-delays the replies to a leader touches all nodes, if that node had lost a leadership before the fault began.
+delays the replies to a leader touches all nodes, if that node had stepped down for a lag within that time before the fault began.
 
 With the store in a database, the rule applies to each untouched node, and faults between nodes touch none.
 """
@@ -25,13 +25,17 @@ import asyncio
 from collections.abc import Collection
 
 from quorate.consensus import Put, Timing
+from quorate.consensus.raft.leader import LAG_MEMORY
 from quorate.core import QuorateError, sleep
+from quorate.core.goals import watching
 from quorate.jepsen_like.nemesis import Nemesis
 from quorate.jepsen_like.nemesis.kinds import SIM_KINDS
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
+from quorate.jepsen_like.simulation.loop import current_group
 from quorate.jepsen_like.verdict import Verdict, judge
 
 LOOK_S = 0.1
+LAGGED = "raft: a leader that lags steps down"  # a mark
 NO_FAULT = ("clock",)  # groups whose faults leave a node healthy
 NO_FAULT_IN_SQL = (*NO_FAULT, "partition", "link")
 DELAYS = ("link-slow-reader", "link-bandwidth", "link-latency", "cpu-slow")  # of the replies to a leader
@@ -54,8 +58,8 @@ class MajorityProbe:
         self._synced = dict.fromkeys(sim.names, 0)  # how many syncs its disk has completed
         self._asking: dict[str, asyncio.Task[None]] = {}
         self._waiting_s: dict[str, float] = {}  # since when it has tried to write without success
-        self._leadership: tuple[str, int] | None = None  # the leader and its term
-        self._deposed_s: dict[str, float] = {}  # when it first lost a leadership since it started
+        self._memory_s = LAG_MEMORY * timing.election_s
+        self._lagged_s: dict[str, float] = {}  # when it last stepped down for a lag, since it started
         self._finishing = False
         self._checked = 0
         self._problems: dict[str, str] = {}  # by problem and node, so that each is reported once
@@ -63,9 +67,10 @@ class MajorityProbe:
     async def run(self) -> None:
         """Check the nodes until cancelled."""
         try:
-            while True:
-                self._look()
-                await self._sim.run_for(LOOK_S)
+            with watching(self._reached):
+                while True:
+                    self._look()
+                    await self._sim.run_for(LOOK_S)
         finally:
             self._nemesis.held = False
             for task in self._asking.values():
@@ -120,20 +125,21 @@ class MajorityProbe:
                 self._tell(f"{name} writes", f"{name} has written nothing for {silent_s:.1f} s")
         self._nemesis.held = self._finishing or self._stalled()
 
+    def _reached(self, mark: str, is_library: bool) -> None:
+        if mark == LAGGED and (group := current_group()) is not None:
+            self._lagged_s[group.name] = self._sim.now
+
     def _lags_again(self) -> bool:
-        """Whether a fault delays a leader that may have stepped down for a delay before, and so stays."""
+        """Whether a fault delays a leader that remembers an earlier lag, and so stays."""
         sim, leader = self._sim, self._sim.leader()
-        leadership = None if leader is None else (leader, sim.node(leader).store.status().term)
-        if self._leadership is not None and self._leadership != leadership:
-            self._deposed_s.setdefault(self._leadership[0], sim.now)
-        self._leadership = leadership
-        self._deposed_s = {name: at_s for name, at_s in self._deposed_s.items() if sim.running(name)}
-        if sim.has_database or leader is None or leader not in self._deposed_s:
+        self._lagged_s = {name: at_s for name, at_s in self._lagged_s.items() if sim.running(name)}
+        if leader is None or leader not in self._lagged_s:
             return False
+        lagged_s = self._lagged_s[leader]
         return any(
             injury.fault.kind in DELAYS
             and leader in injury.nodes
-            and self._deposed_s[leader] < injury.began_s
+            and lagged_s < injury.began_s < lagged_s + self._memory_s
             for injury in self._nemesis.under_way
         )
 

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from quorate.consensus import NoQuorum, RaftStore
-from quorate.consensus.raft.leader import LagMemory
+from quorate.consensus.raft.leader import LagMemory, Leader
 from quorate.consensus.sessions import LeaderSessions
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.record import RunRecord
@@ -68,16 +68,27 @@ def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> Non
 
 
 @pytest.mark.long
-def test_a_leader_that_may_have_lagged_before_may_stay() -> None:
+def test_a_leader_that_has_lagged_before_may_stay() -> None:
+    lagged = LagMemory.record
+    with (
+        patch.object(Leader, "lags", lambda self, now: True),  # so also before the fault
+        patch.object(LagMemory, "record", lambda self, now: lagged(self, now) and False),
+    ):
+        record = a_run(Fault(0.5, "link-slow-reader", 4.8, ("n1",), amount=2000.0), time_s=6.0)
+    verdict = of_the_majority(record)
+    assert [one.node for one in record.leaders if one.leads] == ["n1"]
+    assert verdict is None or verdict.valid
+
+
+@pytest.mark.long
+def test_a_leader_that_was_deposed_for_another_reason_may_not_stay() -> None:
     pauses = [Fault(0.1 + 1.2 * n, "pause-leader", 0.6, ("n1",), amount=1.0) for n in range(4)]
     for name in ("n1", "n2", "n3"):  # one of them leads after the pauses
         with patch.object(LagMemory, "record", lambda self, now: False):
             record = a_run(*pauses, Fault(5.0, "link-slow-reader", 4.8, (name,), amount=2000.0))
-        verdict = of_the_majority(record)
-        assert verdict is None or verdict.valid
-        if [one.node for one in record.leaders if one.leads][-1] == name:
+        if (verdict := of_the_majority(record)) is not None and verdict.outcome == "invalid":
             return
-    pytest.fail("the slow node never led")
+    pytest.fail("the stall was excused")
 
 
 def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
