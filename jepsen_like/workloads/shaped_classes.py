@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, ClassVar
 
-from quorate.core import QuorateError, reentrant
+from quorate.core import QuorateError, reentrant, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.history import Completion
 from quorate.registry import Durable, Parked, Singleton, every, idempotent
@@ -100,7 +100,10 @@ class Shaped(Singleton[Any]):
 
     def _report_write(self, moment: str) -> None:
         """Report a moment when the write that begins now has usually left the node."""
-        asyncio.get_running_loop().call_later(SENT_S, reachable, moment)
+        self.node.runtime.clock.call_later(SENT_S, lambda: reachable(moment))
+
+    def _wait(self, seconds: float | None) -> Awaitable[None]:
+        return sleep(self.node.runtime.clock, seconds) if seconds else asyncio.sleep(0)
 
     # Programs
 
@@ -138,7 +141,7 @@ class Shaped(Singleton[Any]):
             case Verb.WAIT:
                 if self._midway and step.seconds and self.shape.hand_over:
                     reachable(MIDWAY)
-                return asyncio.sleep(step.seconds)
+                return self._wait(step.seconds)
             case Verb.SAVE:
                 return self._save()
             case Verb.SAVE_FIRST:
@@ -180,11 +183,11 @@ class Shaped(Singleton[Any]):
 
     async def _retire_within(self, seconds: float) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with timeout(self.node.runtime.clock, seconds):
                 await self._retire()
 
     async def _expire(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
+        await self._wait(seconds)
         await self._retire()
 
     # What `class_of` makes the hooks of
@@ -200,7 +203,7 @@ class Shaped(Singleton[Any]):
     async def _run(self) -> None:
         assert self.shape.run is not None
         while True:
-            await asyncio.sleep(PERIOD_S)
+            await self._wait(PERIOD_S)
             await self._in_background("run", self.shape.run)
 
     async def _remember(self) -> None:
@@ -281,7 +284,7 @@ class ShapedWithCheckpoints(Shaped):
     async def _reconcile(self, parked: Parked[Books]) -> None:
         """Merges what the earlier owner has added to the base. Of an interrupted state, it takes only whole changes."""
         assert self.shape.reconcile is not None
-        await asyncio.sleep(self.shape.reconcile.wait_s or 0)
+        await self._wait(self.shape.reconcile.wait_s)
         async with self._turn:
             self._act("reconcile")
             for side in self._memory:
@@ -303,7 +306,7 @@ class ShapedWithCheckpoints(Shaped):
 
 
 def _side(books: Books | None, side: str) -> Iterable[int]:
-    return () if books is None else books[side]  # type: ignore[no-any-return]
+    return () if books is None else books[side]
 
 
 def class_of(shape: Shape, name: str, witness: Witness) -> type[Shaped]:
@@ -348,12 +351,13 @@ def _method(number: int, program: Program) -> Callable[..., Any]:
     method: Any = awaiting if program.awaits else plain
     method.__name__ = method.__qualname__ = method_name(number)
     method = reentrant(method) if program.concurrent else method
-    return idempotent(method) if program.idempotent else method  # type: ignore[no-any-return]
+    declared: Callable[..., Any] = idempotent(method) if program.idempotent else method
+    return declared
 
 
 def _hook(form: Hook, body: Callable[..., Any]) -> Callable[..., Any]:
     async def awaiting(self: Shaped, *args: object) -> object:
-        await asyncio.sleep(form.wait_s or 0)
+        await self._wait(form.wait_s)
         result = body(self, *args)
         return await result if asyncio.iscoroutine(result) else result
 

@@ -22,7 +22,7 @@ from functools import cache, partial
 from string import ascii_uppercase
 from typing import Any, get_args
 
-from quorate.core import CallError, Ref, RemoteError
+from quorate.core import CallError, Ref, RemoteError, timeout
 from quorate.jepsen_like.checkers import check_effects, check_fences, check_liveness, check_states
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
@@ -48,7 +48,8 @@ from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, cl
 
 SORTS: list[tuple[Kind, Keeping]] = [
     *itertools.product(get_args(Kind), get_args(Keeping)),
-    *[("entity", "hand_over")] * 2,
+    ("entity", "hand_over"),
+    ("entity", "hand_over"),
 ]
 """Entities that hand over have the most ways to stop, so a run has three such classes."""
 CLASSES = {f"Shape{letter}": sort for letter, sort in zip(ascii_uppercase, SORTS, strict=False)}
@@ -191,7 +192,7 @@ class ShapesWorkload(Workload):
         if self._has_key(op):
             change = await ref.once(id_).within(within_s).call(method, None)
         elif op.value["how"] == "cancel":
-            async with asyncio.timeout(within_s):
+            async with timeout(node.runtime.clock, within_s):
                 change = await ref.call(method, reported)
         else:
             change = await ref.within(within_s).call(method, reported)

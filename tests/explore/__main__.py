@@ -13,8 +13,13 @@ from pathlib import Path
 from .search import explore
 
 
+def world_names() -> list[str]:
+    modules = [path.stem for path in Path(__file__).parent.glob("*_world.py")]
+    return sorted(name.removesuffix("_world") for name in modules if not name.startswith("test_"))
+
+
 def main() -> int:
-    names = sorted(path.stem.removesuffix("_world") for path in Path(__file__).parent.glob("*_world.py"))
+    names = world_names()
     parser = argparse.ArgumentParser(
         prog="python -m tests.explore", description="Search every order of events."
     )

@@ -1,5 +1,6 @@
 """The search, on worlds whose answers are known."""
 
+import importlib
 import threading
 from collections import defaultdict, deque
 from collections.abc import Iterator
@@ -8,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from .__main__ import world_names
 from .forms import freeze, thaw
 from .search import explore
 from .world import Beyond, State, Step, World
@@ -159,3 +161,8 @@ def test_closures_and_bound_methods_are_copied_with_what_they_refer_to() -> None
 def test_an_object_with_hidden_content_is_refused(opaque: object) -> None:
     with pytest.raises(TypeError, match="cannot see"):
         freeze(Plain(opaque))
+
+
+def test_the_command_lists_only_worlds():
+    modules = [importlib.import_module(f"tests.explore.{name}_world") for name in world_names()]
+    assert modules and all(module.SMALL and module.LARGE for module in modules)

@@ -164,7 +164,8 @@ def test_a_snapshot_that_ends_a_leadership_is_told_like_any_other_end() -> None:
             old.receive(name, StoreChannel.RAFT, world.raft_payload(name, world.name_of(old), chunk))
             await turns(20)
             assert told == [name] and not old._replica._reads._open
-            assert old._replica.machine.applied_index == snapshot.meta.index
+            world.clocks["a"].resume()  # for its disk; it still receives nothing
+            await world.until(lambda: old._replica.machine.applied_index == snapshot.meta.index)
             world.wake("a")
             assert await reading == await new.get(b"fill/1")
 
