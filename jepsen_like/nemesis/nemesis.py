@@ -118,6 +118,11 @@ class Nemesis:
     def lost(self) -> frozenset[str]:
         return frozenset(self._context.lost)
 
+    def emptied(self) -> frozenset[str]:
+        """Return the nodes with a new data directory that the others have not yet admitted and filled."""
+        self._context.look_at_emptied()
+        return frozenset(self._context.emptied)
+
     @property
     def under_way(self) -> tuple[FaultInjector, ...]:
         """The faults in progress."""

@@ -29,6 +29,13 @@ def test_while_one_node_is_dead_the_others_are_served() -> None:
     assert verdict is not None and verdict.outcome == "valid" and verdict.checked > 0
 
 
+def test_a_voter_whose_new_directory_is_not_admitted_makes_no_majority() -> None:
+    plan = Fault(0.5, "kill-one", 9.0, ("n1",)), Fault(1.0, "directory-lost", 0.1, ("n2",))
+    record = a_run(*plan, time_s=6.0)
+    assert [fault.nodes for fault in record.faults] == [("n1",), ("n2",)]
+    assert record.outcome != "invalid"
+
+
 def test_while_the_leader_reads_slowly_the_others_are_served() -> None:
     record = a_run(Fault(0.5, "link-slow-reader", 9.0, ("n1",), amount=2000.0))
     verdict = of_the_majority(record)
