@@ -66,7 +66,7 @@ def test_faults_that_are_shorter_than_the_bound_get_a_verdict() -> None:
 
 
 def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> None:
-    plan = Fault(0.5, "link-slow-reader", 2.4, ("n1",), amount=2000.0), Fault(3.0, "kill-all", 0.2)
+    plan = Fault(0.5, "link-slow-reader", 2.4, ("n1",), amount=3000.0), Fault(3.0, "kill-all", 0.2)
     with patch.object(LagMemory, "record", lambda self, now: False):  # the leader never steps down for a lag
         record = a_run(*plan, time_s=3.5)
     verdict = of_the_majority(record)
@@ -81,7 +81,7 @@ def test_a_leader_that_has_lagged_before_may_stay() -> None:
         patch.object(Leader, "lags", lambda self, now: True),  # so also before the fault
         patch.object(LagMemory, "record", lambda self, now: lagged(self, now) and False),
     ):
-        record = a_run(Fault(0.5, "link-slow-reader", 4.8, ("n1",), amount=2000.0), time_s=6.0)
+        record = a_run(Fault(0.5, "link-slow-reader", 4.8, ("n1",), amount=3000.0), time_s=6.0)
     verdict = of_the_majority(record)
     assert [one.node for one in record.leaders if one.leads] == ["n1"]
     assert verdict is None or verdict.valid
@@ -92,7 +92,7 @@ def test_a_leader_that_was_deposed_for_another_reason_may_not_stay() -> None:
     pauses = [Fault(0.1 + 1.2 * n, "pause-leader", 0.6, ("n1",), amount=1.0) for n in range(4)]
     for name in ("n1", "n2", "n3"):  # one of them leads after the pauses
         with patch.object(LagMemory, "record", lambda self, now: False):
-            record = a_run(*pauses, Fault(5.0, "link-slow-reader", 4.8, (name,), amount=2000.0))
+            record = a_run(*pauses, Fault(5.0, "link-slow-reader", 4.8, (name,), amount=3000.0))
         if (verdict := of_the_majority(record)) is not None and verdict.outcome == "invalid":
             return
     pytest.fail("the stall was excused")
