@@ -132,7 +132,7 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
     ],
 )
 def test_an_episode_reaches_its_branch(episode: str, kind: type[Diary], mark: str) -> None:
-    store = "sql" if episode in ("diskless", Diary, "unlinked") else "raft"
+    store = "sql" if episode in ("diskless", "expired", "unlinked") else "raft"
     cues, marks, history = Cues(), set[str](), History()
 
     async def main() -> None:
