@@ -8,7 +8,7 @@ effects, and others combine many. (Groce et al., "Swarm Testing", ISSTA 2012; th
 
 A plan may also have a few faults that are aimed: they wait until a node is in the middle of a recovery (`Moment`), which
 faults at random times hardly ever hit. They come on top of the others, and have their own subset of the kinds.
-It may also have one scene (`scenes.py`).
+It may also have one scene, and now and then a leader that lags (`scenes.py`).
 
 A plan is made before the run and does not depend on it. Faults begin when the cluster has had a moment to form, and the
 last part of the time has none. A plan corrupts at most a minority of the disks, because the cluster could not recover
@@ -24,7 +24,7 @@ from quorate.jepsen_like.simulation import Stream
 
 from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
-from .scenes import SCENES, Step
+from .scenes import LAGGING_LEADER, SCENES, Step
 
 MOST_FAULTS = 300
 """The largest number of faults in a plan."""
@@ -47,6 +47,8 @@ SUDDEN = (
 """The kinds that can be aimed, because they have their effect immediately."""
 SCENE_CHANCE = 0.75
 """That a plan with aimed faults has one of `SCENES`, too."""
+LAG_CHANCE = 0.06
+"""That it has `LAGGING_LEADER`, unless the store is a database."""
 
 
 def minority(count: int) -> int:
@@ -147,6 +149,9 @@ def plan(
     scenes = [scene for scene in SCENES if all(step.kind in usable for step in scene)]
     if aimed and scenes and rng.chance(SCENE_CHANCE * min(1.0, len(scenes) / 3.0)):
         faults += stage(rng, rng.choice(scenes), tuple(nodes), timing, begin_s, end_s)
+    can_lag = aimed and not database and all(step.kind in usable for step in LAGGING_LEADER)
+    if can_lag and rng.chance(LAG_CHANCE):
+        faults += stage(rng, LAGGING_LEADER, tuple(nodes), timing, begin_s, end_s)
     return tuple(sorted(faults, key=lambda fault: fault.at_s))
 
 

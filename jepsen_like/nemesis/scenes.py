@@ -54,3 +54,9 @@ SCENES: tuple[tuple[Step, ...], ...] = (
     (Step("database-lost-reply", 0.5, amount=0.5),),
     (Step("database-slow", 0.5, amount=0.3), Step("database-restart", 0.02, at=0.3)),
 )
+
+LAGGING_LEADER = (
+    Step("kill-leader", 0.2, at=0.01),
+    Step("link-slow-reader", 1.6, "raft: a node begins to lead", amount=3000.0),
+)
+"""A rarer scene, which comes on top of the others: the next leader gets its replies late, until it steps down."""
