@@ -9,7 +9,8 @@ Each fault is one task, so faults overlap as planned. A fault picks its nodes wh
 if they can be hit then, otherwise others, in the order of their names. So the plan and the seed decide what happens,
 and removing one fault does not change the nodes that the others pick. A fault that finds no node, or whose `Moment`
 does not come, is skipped, and not recorded. A fault that has had no effect when its time is over continues until it has, for at most `patience_s` more.
-Then it ends with `evidence` 0, and the verdict of the run must be `unknown`.
+Then it ends with `evidence` 0, and the verdict of the run must be `unknown`. If another fault has killed its process before it
+could have an effect, it ends on time, and counts as skipped.
 
 The nemesis owns the faults that it started, and each fault undoes exactly what it did. After `heal_all` nothing is
 broken any more, except for nodes with a corrupted disk, which are at most a minority.
@@ -226,7 +227,8 @@ class Nemesis:
         while True:
             injector.observe()
             left_s = end_s - self._sim.now
-            if left_s <= _MOMENT_S and not self.held and (injector.evidence or -left_s >= self._patience_s):
+            waits = not injector.evidence and injector.may_yet_act() and -left_s < self._patience_s
+            if left_s <= _MOMENT_S and not self.held and not waits:
                 return
             injector.act()
             await sleep(self._sim.clock, min(injector.period_s, left_s) if left_s > _MOMENT_S else LOOK_S)

@@ -78,6 +78,10 @@ class FaultInjector:
         """Whether a node runs and is not paused."""
         return self.sim.running(name) and not self.sim.paused(name)
 
+    def may_yet_act(self) -> bool:
+        """Whether waiting can still bring an effect. A fault of a process ends with that process."""
+        return True
+
     def inject(self) -> None:
         """Begin the fault."""
         raise NotImplementedError

@@ -180,6 +180,9 @@ class Drain(FaultInjector):
     def observe(self) -> None:
         """The evidence is recorded when a process has stopped."""
 
+    def may_yet_act(self) -> bool:
+        return not self._task.done()
+
     def undo(self) -> None:
         self._task.cancel()
         if self._stopping is not None:
@@ -210,11 +213,14 @@ class Pause(FaultInjector):
     def observe(self) -> None:
         self.evidence = sum(self.sim.held_callbacks(name) - self._base[name] for name in self.nodes)
         self.detail = f"{self.evidence} callbacks held"
-        # A process may exit before its pause begins.
-        self.possible = self.possible or any(map(self._stands, self.nodes))
+        # A process may exit before its pause begins, or be killed before it has anything to do.
+        self.possible = any(self._exists(name) and self.sim.paused(name) for name in self.nodes)
 
-    def _stands(self, name: str) -> bool:
-        return self.sim.boot(name) == self._boots[name] and self.sim.paused(name)
+    def may_yet_act(self) -> bool:
+        return any(map(self._exists, self.nodes))
+
+    def _exists(self, name: str) -> bool:
+        return self.sim.boot(name) == self._boots[name] and self.sim.running(name)
 
     def undo(self) -> None:
         for name in self.nodes:

@@ -19,7 +19,7 @@ from quorate.jepsen_like.nemesis import (
     shrink,
 )
 from quorate.jepsen_like.nemesis.injectors.processes import ELECTED
-from quorate.jepsen_like.nemesis.scenes import SCENES
+from quorate.jepsen_like.nemesis.scenes import LAGGING_LEADER, SCENES
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 
@@ -70,7 +70,20 @@ def test_aimed_faults_are_of_the_kinds_that_were_asked_for() -> None:
 
 
 def test_scenes_wait_for_marks_that_exist() -> None:
-    assert {ELECTED, *(step.mark for scene in SCENES for step in scene if step.mark)} <= set(all_marks())
+    marks = {step.mark for scene in (*SCENES, LAGGING_LEADER) for step in scene if step.mark}
+    assert {ELECTED, *marks} <= set(all_marks())
+
+
+@pytest.mark.long
+def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
+    specs = [RunSpec("register", seed=seed).settled() for seed in range(200)]
+    staged = [
+        spec
+        for spec in specs
+        if any(one.kind == "link-slow-reader" and one.moment for one in spec.plan or ())
+    ]
+    assert 5 <= len(staged) <= 20
+    assert any("raft: a leader that lags steps down" in run(spec).marks for spec in staged)
 
 
 async def sell() -> None:
@@ -149,3 +162,21 @@ def test_shrinking_first_tries_without_the_aimed_faults() -> None:
     cause = Fault(0.0, "kill-all", 1.0)
     aimed = [replace(AIMED, at_s=float(at_s)) for at_s in range(10)]
     assert shrink([*aimed[:5], cause, *aimed[5:]], lambda plan: cause in plan, tries=2) == (cause,)
+
+
+@pytest.mark.parametrize("kill_first", [False, True])
+@pytest.mark.parametrize("kind", ["pause-one", "disk-stall", "restart-drain", "link-reset", "partition-one"])
+def test_a_fault_whose_node_is_killed_at_the_same_moment_has_evidence_or_is_skipped(
+    kind: str, kill_first: bool
+) -> None:
+    async def body(sim: Simulation) -> None:
+        kill = Fault(0.1, "kill-one", 0.3, ("n2",))
+        other = replace(kill, kind=kind, every_s=0.2)
+        nemesis = Nemesis(sim, [kill, other] if kill_first else [other, kill], patience_s=4.0)
+        began_s = sim.now
+        await nemesis.run()
+        assert len(nemesis.records) + len(nemesis.skipped) == 2
+        assert all(record.evidence for record in nemesis.records)
+        assert sim.now < began_s + 4.0, "it has waited for an effect on a process that is gone"
+
+    on_a_cluster(body, nodes=3)
