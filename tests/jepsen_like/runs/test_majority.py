@@ -10,6 +10,7 @@ from quorate.consensus.raft.leader import LagMemory, Leader
 from quorate.consensus.sessions import LeaderSessions
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.record import RunRecord
+from quorate.jepsen_like.runs.majority import MajorityProbe
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.verdict import Verdict
 
@@ -78,7 +79,8 @@ def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> Non
 def test_a_leader_that_has_lagged_before_may_stay() -> None:
     lagged = LagMemory.record
     with (
-        patch.object(Leader, "lags", lambda self, now: True),  # so also before the fault
+        patch.object(MajorityProbe, "run", autospec=True, side_effect=MajorityProbe.run) as probe,
+        patch.object(Leader, "lags", lambda self, now: probe.called),  # so also before the fault
         patch.object(LagMemory, "record", lambda self, now: lagged(self, now) and False),
     ):
         record = a_run(Fault(0.5, "link-slow-reader", 4.8, ("n1",), amount=3000.0), time_s=6.0)
