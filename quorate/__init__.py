@@ -195,6 +195,7 @@ if TYPE_CHECKING:
     from .monitoring.health import Health
     from .monitoring.vitals import Vitals
     from .node import Node
+    from .pools import BootFailed, Pool, PoolError, PoolFull, PoolStatus, PoolTimeout, RunnerLost
     from .presets import Preset
     from .topology import NodeInfo, Topology
 
@@ -207,6 +208,7 @@ __all__ = [
     "Application",
     "ApplicationFailed",
     "BackgroundNode",
+    "BootFailed",
     "Busy",
     "Cached",
     "CallCycle",
@@ -308,6 +310,11 @@ __all__ = [
     "Partitions",
     "PartlyDone",
     "Pid",
+    "Pool",
+    "PoolError",
+    "PoolFull",
+    "PoolStatus",
+    "PoolTimeout",
     "Preset",
     "Process",
     "ProcessConfig",
@@ -323,6 +330,7 @@ __all__ = [
     "ResultLost",
     "Results",
     "Ring",
+    "RunnerLost",
     "Runtime",
     "ServerStatus",
     "SessionLost",
@@ -394,6 +402,7 @@ _HOMES = (
     "hashing",
     "consensus",
     "registry",
+    "pools",
     "presets",
     "topology",
     "members",
@@ -419,6 +428,7 @@ _SUBMODULES = (
     "node",
     "operations",
     "outage",
+    "pools",
     "presets",
     "registry",
     "rejoining",
@@ -428,6 +438,7 @@ _SUBMODULES = (
 
 if TYPE_CHECKING:
     from . import asgi as asgi
+    from . import pools as pools
 else:  # with these, type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:

@@ -1,0 +1,29 @@
+"""Elastic pools: run a function on a node that is started for it.
+
+    video = quorate.Pool("video", quorate.pools.Subprocess("app:node"), max=10)
+    node = quorate.Node(..., exports=[video, make_thumbnail])
+    thumbnail = await node.pool(video).run(make_thumbnail, path)
+
+A caller (`handle.py`) asks the pool's manager (`manager.py`), a singleton, for a slot, and then calls the runner (`runner.py`)
+directly. The manager starts and stops runners through a back end (`backend.py`). The model is Elixir's FLAME.
+"""
+
+from .backend import Backend, Launch
+from .errors import BootFailed, PoolError, PoolFull, PoolTimeout, RunnerLost
+from .orders import Orders
+from .pool import Pool
+from .status import PoolStatus, RunnerStatus
+
+__all__ = [
+    "Backend",
+    "BootFailed",
+    "Launch",
+    "Orders",
+    "Pool",
+    "PoolError",
+    "PoolFull",
+    "PoolStatus",
+    "PoolTimeout",
+    "RunnerLost",
+    "RunnerStatus",
+]
