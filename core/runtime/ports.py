@@ -256,7 +256,8 @@ class Runtime:
     `monitor_loop(slow_s)` starts to monitor the running loop for code that blocks it for `slow_s` seconds or more. It is
     None where there are no threads, as in a simulation. `resident_bytes()` returns the memory that the operating system
     process uses, or None if that is not known. `has_children` says whether the node can start such processes.
-    `start_child` takes the arguments of `Interpreter`, and replaces it, as in a simulation.
+    `start_child` takes the arguments of `Interpreter`, and replaces it, as in a simulation. `replace_backend` takes the back end
+    of a pool, and returns the one to call in its place.
     """
 
     network: Network
@@ -267,3 +268,4 @@ class Runtime:
     resident_bytes: Callable[[], int | None] | None = None
     has_children: bool = False
     start_child: Callable[..., Child] | None = None
+    replace_backend: Callable[[Any], Any] | None = None
