@@ -1,7 +1,7 @@
 """Whole clusters in one process, on simulated time, from one seed: see `simulation.py`.
 
 `loop.py` is the event loop. `network.py`, `links.py` and `stream.py` are the network, `disk.py` the disks and
-`clock.py` the clocks. `database.py` and `tables.py` are the database of the store "sql".
+`clock.py` the clocks. `database.py` and `tables.py` are the database of the store "sql". `runners.py` is the back end of pools.
 `tape.py` makes every random choice. `trace.py` computes a hash of a run, to compare it with others.
 
 Users' code needs no ports: `guard.py` leads its calls of the standard library to `program.py`, and refuses the rest.

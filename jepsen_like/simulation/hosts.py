@@ -2,7 +2,7 @@
 
 import asyncio
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
@@ -120,7 +120,17 @@ class Listener:
 
 
 EventKind = Literal[
-    "started", "ready", "failed", "refused", "closing", "stopped", "killed", "crashed", "paused", "resumed"
+    "started",
+    "ready",
+    "failed",
+    "refused",
+    "closing",
+    "stopped",
+    "killed",
+    "crashed",
+    "paused",
+    "resumed",
+    "exited",
 ]
 
 
@@ -164,6 +174,7 @@ class Machine:
     wall_offset_s: float = 0.0
     pauses: int = 0
     waiting: list[asyncio.Future[None]] = field(default_factory=list)  # until it is ready
+    main: Callable[[Node], Awaitable[str]] | None = None  # the program of a runner
 
 
 @dataclass(frozen=True, slots=True)

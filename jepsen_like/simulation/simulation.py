@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar
@@ -24,6 +24,7 @@ from .hosts import Boot, EventKind, Host, Machine, SimEvent, SimNode, SimStats
 from .links import LinkState
 from .loop import Group, SimLoop
 from .network import HostNetwork, SimNetwork
+from .runners import Runners
 from .tape import Tape
 from .trace import Trace
 
@@ -100,6 +101,9 @@ class Simulation:
     With `store="sql"`, the log is in `sim.database`, and no node keeps it. The seed decides the database's latency, whether
     it notifies, and whether the first node has a disk.
 
+    Each pool runs on `sim.runners`, in place of its own back end. A runner is not in `names` and has no events, but the
+    methods take its id as the name of a node.
+
     Leaving the block ends the simulation without closing the nodes. Raises `ConfigError` outside of `simulate`, or
     if a node refuses its settings.
     """
@@ -152,6 +156,7 @@ class Simulation:
         self._start = start
         self._entering = False
         self._isolations: list[Trouble] = []
+        self._isolated: list[str] = []
         self._callbacks: list[Callable[[SimEvent], object]] = []
 
     async def __aenter__(self) -> Self:
@@ -172,9 +177,8 @@ class Simulation:
             self._make_database()
         self._machines: dict[str, Machine] = {}
         for name in self.names:
-            disk = SimDisk(name, clock=self.clock)
-            disk.latency_s = SYNC_S
-            self._machines[name] = Machine(name, self.network.add_host(name), disk)
+            self._add_machine(name)
+        self.runners = Runners(self, self._settings["exports"])
         if self._start:
             for name in self.names:
                 self.restart(name)
@@ -346,6 +350,7 @@ class Simulation:
         group.slowness = machine.slowness
         clock = SimClock(self.loop, group)
         clock.wall_offset_s = machine.wall_offset_s
+        settings = self._settings | self._own_settings[name]
         runtime = Runtime(
             network=HostNetwork(self.network, machine.host, group),
             clock=clock,
@@ -353,6 +358,7 @@ class Simulation:
             disk=machine.disk if name in self._with_disk else None,
             has_children=True,
             start_child=partial(SimChild, self.program, self.program.add(group, clock)),
+            replace_backend=lambda _: self.runners.backend(settings),
         )
         node = group.context.run(self._make_node, group, name, runtime)
         boot = machine.boot = Boot(machine.boots, group, clock, node)
@@ -360,6 +366,19 @@ class Simulation:
         boot.task = self.loop.create_task(
             self._run(machine, boot), context=group.context.copy(), name=f"node {name}"
         )
+
+    def launch(self, name: str, settings: Mapping[str, Any], main: Callable[[Node], Awaitable[str]]) -> None:
+        """Start a member on a machine of its own, with these arguments of `quorate.Node`, as a pool's back end does.
+
+        Its process opens the node, runs `main`, which returns why it ends, closes the node, and exits.
+        """
+        if name not in self._machines:
+            self._add_machine(name)
+            for other in self._isolated:
+                self.cut(name, other)
+        self._machines[name].main = main
+        self._own_settings[name] = dict(settings)
+        self.restart(name)
 
     async def stop(self, name: str, *, drain_s: float | None = 30.0, cancel: bool = False) -> None:
         """Stop the process, as SIGTERM does: drain (unless None), then close. Raises `NodeIsDown`, `NodeDied`.
@@ -514,13 +533,15 @@ class Simulation:
         """Cut a node off from all others, and from the database until `heal`."""
         if self.has_database:
             self._isolations.append(self.database.trouble("silent", nodes=[name]))
-        for other in self.names:
+        self._isolated.append(name)
+        for other in self._machines:
             if other != name:
                 self.cut(name, other)
 
     def heal(self) -> None:
         """Undo all cuts and holds. Delays, bandwidths and slow readers stay."""
         self.trace.event(self.now, "heal")
+        self._isolated.clear()
         while self._isolations:
             self._isolations.pop().end()
         for link in self.network.links():
@@ -561,6 +582,11 @@ class Simulation:
 
     # -- inside --------------------------------------------------------------------------------------------
 
+    def _add_machine(self, name: str) -> None:
+        disk = SimDisk(name, clock=self.clock)
+        disk.latency_s = SYNC_S
+        self._machines[name] = Machine(name, self.network.add_host(name), disk)
+
     def _make_database(self) -> None:
         stream = self.tape.stream("database")
         self._database = DatabaseServer(
@@ -578,7 +604,11 @@ class Simulation:
         founders = [self.full(each) for each in self.founders]
         cluster = {"voters": len(founders) if self.voters_change else founders, "cluster": founders}
         store = {"store": self.database.connect(name, runtime.clock)} if self.has_database else cluster
-        settings = self._settings | store | self._own_settings[name]
+        own = self._own_settings[name]
+        if name in self.names:
+            settings = self._settings | store | own
+        else:  # a runner is told where its cluster is
+            settings = own | (store if self.has_database else {})
         return SimNode(group, self.full(name), cookie=COOKIE, runtime=runtime, **settings)
 
     async def _run(self, machine: Machine, boot: Boot) -> None:
@@ -601,12 +631,18 @@ class Simulation:
             if not future.done():
                 future.set_result(None)
         self._tell("ready", machine.name)
+        if machine.main is not None:
+            why = await machine.main(boot.node)
+            boot.ready = False
+            await boot.node.close()
+            self._exit(machine, boot, "exited", why)
+            return
         failure = await boot.node.failed()
         boot.ready = False
         await boot.node.close()
         self._exit(machine, boot, "stopped" if boot.node.yielded else "failed", failure)
 
-    def _exit(self, machine: Machine, boot: Boot, kind: EventKind, error: Exception) -> None:
+    def _exit(self, machine: Machine, boot: Boot, kind: EventKind, error: Exception | str) -> None:
         """End the process. The process calls this itself, as its last step."""
 
         def gone() -> None:
@@ -647,7 +683,7 @@ class Simulation:
     def _tell(self, kind: EventKind, name: str, detail: str = "") -> None:
         self.trace.event(self.now, f"{kind} {name} {detail}")
         event = SimEvent(self.now, kind, name, detail)
-        for callback in list(self._callbacks):
+        for callback in list(self._callbacks) if name in self.names else [self.runners.happened]:
             self.network.world.copy().run(callback, event)
 
     def _machine(self, name: str) -> Machine:
