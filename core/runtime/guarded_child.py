@@ -2,8 +2,10 @@
 
 import asyncio
 import errno
+import math
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -64,6 +66,11 @@ def python() -> str:
     return beside if embedded and os.path.exists(beside) else sys.executable
 
 
+def unleased() -> float:
+    """The `lasts_s` of a child that only prepares itself, until `Leased.lease`. It may start before its node has a session."""
+    return math.inf
+
+
 class Leased(ABC):
     """Sends the deadlines of a lease to the guard of a child, real or simulated. `now()` is the guard's clock."""
 
@@ -80,6 +87,11 @@ class Leased(ABC):
     def running(self) -> bool:
         """Whether it has neither ended, nor been told to."""
         return self.ending is None and not self._stops
+
+    def lease(self, lasts_s: Callable[[], float]) -> None:
+        """From now on, let a child that is `running` and `unleased` run only while this lease lasts."""
+        self._lasts_s = lasts_s
+        self._renew()
 
     def stop(self) -> None:
         """Send SIGTERM to the command and all that it has started, and SIGKILL after `grace_s`."""
@@ -145,6 +157,13 @@ class GuardedChild(Leased):
             _kept(own, reports)
             _kept(lent, report)
             passed, lifelines = [_kept(lent, os.dup(fd)) for fd in fds], _copies_of_lifelines(lent)
+            self._pocket: socket.socket | None = None
+            if lasts_s is unleased:
+                self._pocket, held = (own.enter_context(one) for one in socket.socketpair())
+                FORK_GUARD.add(self._pocket.fileno())
+                lifelines.append(_kept(lent, held.detach()))
+                with suppress(OSError):  # then the node cannot have a watchdog either
+                    ROLL.open()
             lists = [os.getpid(), orders, report, ROLL.fd()], passed, lifelines
             inherited = [fd for fd in (*lists[0][1:], *passed, *lifelines) if fd >= 0]
             numbers = [" ".join(map(str, one)) for one in lists]
@@ -168,6 +187,18 @@ class GuardedChild(Leased):
         except RuntimeError:  # there are too many threads, or the interpreter exits
             self._lent.close()
             self._ended(Ending(guard.REFUSED, errno.EAGAIN))
+
+    def lease(self, lasts_s: Callable[[], float]) -> None:
+        """The guard gets the lifelines that are newer than it. It never reads them: they stay open while they are in its socket."""
+        assert self._pocket is not None
+        try:
+            with ExitStack() as copies:
+                if lifelines := _copies_of_lifelines(copies):
+                    socket.send_fds(self._pocket, [b"."], lifelines)
+        except OSError:
+            self.kill()
+            raise
+        super().lease(lasts_s)
 
     def _order(self, deadline: float, stops: bool) -> None:
         with suppress(BlockingIOError):

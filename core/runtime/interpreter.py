@@ -1,10 +1,11 @@
 """A fresh Python interpreter as a guarded child, with messages to and from it, and its log. Both sides are here.
 
 It is no fork, because a fork of a process with threads inherits locks that nobody releases, half-imported modules, and the
-connections of every pool. Messages are msgpack on a pair of sockets. Log records are lines of JSON on a pipe of their own, so
-that any thread or fork of the child may write them.
+connections of every pool. Messages travel on a pair of sockets (`child_frames.py`). Log records are lines of JSON on a pipe of their
+own, so that any thread or fork of the child may write them.
 """
 
+import asyncio
 import json
 import logging
 import os
@@ -13,33 +14,25 @@ import socket
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from typing import Any, Protocol
 
-import msgpack
-
+from .child_frames import Parser, frames_of, read_message
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, GuardedChild, python
 from .program import IN_CHILD, SCRIPT, Location
 
 LOG_S = 1.0  # for the handlers to write the last records of a child that has ended
 _PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from {module} import {function}; {function}()"
-_HEADER_BYTES = 4
+_TURN_BYTES = 256 * 1024  # that are read, or written, in one turn of the loop
 
 
-def _frame(message: object) -> bytes:
-    data: bytes = msgpack.Packer(unicode_errors="surrogatepass").pack(message)
-    return len(data).to_bytes(_HEADER_BYTES) + data
-
-
-def _message(data: bytes) -> Any:
-    return msgpack.unpackb(data, unicode_errors="surrogatepass")
-
-
-def as_received(message: object) -> Any:
+def as_received(message: Sequence[object]) -> Any:
     """Return a message as the other side gets it."""
-    return _message(_frame(message)[_HEADER_BYTES:])
+    return Parser().feed(memoryview(b"".join(frames_of(message))))[0]
 
 
 class ToParent(Protocol):
@@ -55,9 +48,9 @@ class ToParent(Protocol):
 
     def receive(self) -> Any: ...
 
-    def send(self, message: object) -> None: ...
+    def send(self, message: Sequence[object]) -> None: ...
 
-    def ask(self, message: object) -> Any: ...
+    def ask(self, message: Sequence[object]) -> Any: ...
 
 
 class Interpreter(GuardedChild):
@@ -82,7 +75,10 @@ class Interpreter(GuardedChild):
         self._socket, theirs = socket.socketpair()
         self._socket.setblocking(False)
         self._exchanges = False
-        self._greeting = _frame([sys.argv, _levels(), logging.root.manager.disable])
+        self._greeted = False
+        self._parser, self._buffer = Parser(), memoryview(bytearray(_TURN_BYTES))
+        self._received: deque[Any] = deque()  # None is the last
+        self._news: asyncio.Future[None] | None = None
         records, log = os.pipe()
         try:
             for fd in (self._socket.fileno(), records, log):
@@ -102,28 +98,63 @@ class Interpreter(GuardedChild):
             theirs.close()
             os.close(log)
 
-    async def exchange(self, message: object) -> Any:
-        """Send a message, and return the child's next one. None: it has ended, or is about to."""
-        greeting, self._greeting, self._exchanges = self._greeting, b"", True
+    async def exchange(self, message: Sequence[object]) -> Any:
+        """Send a message, and return the child's next one. None: it has ended, or is about to.
+
+        If this is cancelled, stop the child, because it may have received a part of the message.
+        """
+        if self.ending is not None:
+            return None
+        frames, self._exchanges = frames_of(message), True
+        if not self._greeted:
+            self._greeted = True
+            frames = frames_of([sys.argv, _levels(), logging.root.manager.disable]) + frames
+            Context().run(self._loop.add_reader, self._socket.fileno(), self._read)
         try:
-            if self.ending is None:
-                await self._loop.sock_sendall(self._socket, greeting + _frame(message))
-                return _message(await self._read(int.from_bytes(await self._read(_HEADER_BYTES))))
-        except (OSError, EOFError):
-            pass
+            try:
+                await self._write(frames)
+            except OSError:
+                return None
+            while not self._received:
+                self._news = self._loop.create_future()
+                await self._news
+            return None if self._received[0] is None else self._received.popleft()
         finally:
             self._exchanges = False
             if self.ending is not None:
-                self._socket.close()
-        return None
+                self._close()
 
-    async def _read(self, size_bytes: int) -> bytes:
-        data = bytearray()
-        while len(data) < size_bytes:
-            if not (more := await self._loop.sock_recv(self._socket, size_bytes - len(data))):
-                raise EOFError
-            data += more
-        return bytes(data)
+    async def _write(self, frames: list[bytes]) -> None:
+        for frame in frames:
+            if len(frame) <= _TURN_BYTES:
+                await self._loop.sock_sendall(self._socket, frame)
+                continue
+            for at in range(0, len(frame), _TURN_BYTES):
+                await self._loop.sock_sendall(self._socket, memoryview(frame)[at : at + _TURN_BYTES])
+                await asyncio.sleep(0)
+
+    def _read(self) -> None:
+        try:
+            size_bytes = self._socket.recv_into(self._buffer)
+        except BlockingIOError:
+            return
+        except OSError:
+            size_bytes = 0
+        try:
+            self._received += self._parser.feed(self._buffer[:size_bytes])
+        except ValueError:  # the user's code has written to the socket
+            size_bytes = 0
+            self.kill()
+        if not size_bytes:
+            self._loop.remove_reader(self._socket.fileno())
+            self._received.append(None)
+        if self._received and self._news is not None and not self._news.done():
+            self._news.set_result(None)
+
+    def _close(self) -> None:
+        if self._socket.fileno() >= 0:
+            self._loop.remove_reader(self._socket.fileno())
+            self._socket.close()
 
     def _linger(self) -> None:
         self._logging.join(LOG_S)
@@ -131,7 +162,7 @@ class Interpreter(GuardedChild):
     def _ended(self, ending: Ending) -> None:
         super()._ended(ending)
         if not self._exchanges:
-            self._socket.close()
+            self._close()
         with suppress(OSError):  # another process may have inherited the child's end
             self._socket.shutdown(socket.SHUT_RDWR)
 
@@ -198,20 +229,23 @@ class Parent:
         return self.terminated
 
     def receive(self) -> Any:
-        size_bytes = int.from_bytes(self._incoming.read(_HEADER_BYTES))
-        if not size_bytes:
+        if (message := read_message(self._incoming)) is None:
             raise SystemExit(1)  # the parent is dead
-        return _message(self._incoming.read(size_bytes))
+        return message
 
-    def send(self, message: object) -> None:
+    def send(self, message: Sequence[object]) -> None:
         with self.shielded(), self._lock:
-            self._socket.sendall(_frame(message))
+            self._write(message)
 
-    def ask(self, message: object) -> Any:
+    def ask(self, message: Sequence[object]) -> Any:
         """Send a message, and return the reply. Any thread may call this."""
         with self.shielded(), self._lock:
-            self._socket.sendall(_frame(message))
+            self._write(message)
             return self.receive()
+
+    def _write(self, message: Sequence[object]) -> None:
+        for frame in frames_of(message):
+            self._socket.sendall(frame)
 
     @contextmanager
     def shielded(self) -> Iterator[None]:

@@ -7,7 +7,7 @@ its own, so everything that is added here needs a simulated counterpart.
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -244,9 +244,11 @@ class Child(Protocol):
 
     def kill(self) -> None: ...
 
+    def lease(self, lasts_s: Callable[[], float]) -> None: ...
+
     async def ended(self) -> Ending: ...
 
-    async def exchange(self, message: object) -> Any: ...
+    async def exchange(self, message: Sequence[object]) -> Any: ...
 
 
 @dataclass(frozen=True, slots=True)

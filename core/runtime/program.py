@@ -11,6 +11,7 @@ import sys
 import threading
 from contextlib import suppress
 from functools import reduce
+from inspect import isasyncgen, isawaitable, iscoroutinefunction, isgenerator, unwrap
 from types import FrameType, ModuleType
 from typing import Any, NamedTuple
 
@@ -157,3 +158,20 @@ def _only_defines(statement: ast.stmt) -> bool:
 def attribute(module: object, name: str) -> object:
     """What has a qualified name in a module, or None."""
     return reduce(lambda found, part: getattr(found, part, None), name.split("."), module)
+
+
+def require_result(function: Any, result: object) -> None:
+    """In a child: raise `TypeError` if a function has returned work that is still to be done."""
+    if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+        advice = (
+            "A decorator has wrapped this `async def` in a plain `def`. Use one whose wrapper is an `async def`"
+            if iscoroutinefunction(unwrap(function, stop=iscoroutinefunction))
+            else "Make it `async def`, without `yield`, and likewise the wrapper of each decorator"
+        )
+        raise TypeError(f"{function.__qualname__} has returned {result!r:.100}, which nothing runs. {advice}")
+
+
+def end_call() -> None:
+    """In a child: release what a call has left behind."""
+    if (database := sys.modules.get("django.db")) is not None:  # as Django does after a request
+        database.connections.close_all()

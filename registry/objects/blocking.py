@@ -10,14 +10,14 @@ import sys
 import traceback
 from collections.abc import Callable
 from datetime import datetime
-from inspect import isasyncgen, isawaitable, iscoroutinefunction, isgenerator, unwrap
+from inspect import iscoroutinefunction, unwrap
 from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
 from quorate.core.runtime.interpreter import Interpreter, Parent, ToParent
 from quorate.core.runtime.ports import Child
-from quorate.core.runtime.program import Location, Origin, attribute, in_child
+from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
 from quorate.core.runtime.read_globals import ReadGlobals
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
@@ -253,19 +253,10 @@ def _call(function: Callable[..., object], run: Run, parent: ToParent) -> None:
             result = function(own)
         else:
             result = call_job(function, datetime.fromtimestamp(run.at[0], zone_of(run.at[1])), own)
-        if isawaitable(result) or isgenerator(result) or isasyncgen(result):
-            advice = (
-                "A decorator has wrapped this `async def` in a plain `def`. Use one whose wrapper is an `async def`"
-                if iscoroutinefunction(unwrap(function, stop=iscoroutinefunction))
-                else "Make it `async def`, without `yield`, and likewise the wrapper of each decorator"
-            )
-            raise TypeError(
-                f"{function.__qualname__} has returned {result!r:.100}, which nothing runs. {advice}"
-            )
+        require_result(function, result)
     except SystemExit as leaving:
         if leaving.code:
             raise
     finally:
         process = 0
-        if (database := sys.modules.get("django.db")) is not None:  # as Django does after a request
-            database.connections.close_all()
+        end_call()
