@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.core import Timer
@@ -55,7 +55,7 @@ class SimChild(Leased):
         self._thread.wake(program.delays.uniform(*START_S))
         self._renew()
 
-    async def exchange(self, message: object) -> Any:
+    async def exchange(self, message: Sequence[object]) -> Any:
         """Send a message, and return the child's next one. None: it has ended."""
         parent = self._parent
         if self.ending is not None:
@@ -157,12 +157,12 @@ class SimParent:
         self.thread.wait(lambda: self.received)
         return self.received.popleft()
 
-    def send(self, message: object) -> None:
+    def send(self, message: Sequence[object]) -> None:
         self.thread.require_run()
         self.sent.append(as_received(message))
         self.news.set()
 
-    def ask(self, message: object) -> Any:
+    def ask(self, message: Sequence[object]) -> Any:
         self._asks = True
         try:
             self.send(message)
