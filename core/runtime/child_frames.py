@@ -54,6 +54,10 @@ class Parser:
 
     def feed(self, data: memoryview) -> list[list[Any]]:
         """Return the messages that `data` completes. Raises `ValueError`."""
+        size_bytes = len(data) - _HEADER.size
+        begins = self._more is None and not self._frames and self._missing_bytes == _HEADER.size
+        if begins and size_bytes > 0 and _HEADER.unpack_from(data) == (size_bytes, False):  # as it mostly is
+            return [msgpack.unpackb(data[_HEADER.size :], unicode_errors="surrogatepass")]
         messages: list[list[Any]] = []
         while data:
             taken, data = data[: self._missing_bytes], data[self._missing_bytes :]

@@ -15,8 +15,8 @@ import sys
 import threading
 import traceback
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import Context
 from typing import Any, Protocol
 
@@ -193,7 +193,7 @@ def _handle_records(fd: int, fields: Mapping[str, object]) -> None:
 
 
 class Parent:
-    """The child's side. The first SIGTERM raises `SystemExit` in the main thread, and sets `terminated`."""
+    """The child's side. The first SIGTERM raises `SystemExit` in the main thread (not within `with`), and sets `terminated`."""
 
     def __init__(self) -> None:
         channel, log = map(int, os.environ.pop(PASSED).split())
@@ -204,7 +204,7 @@ class Parent:
         self._incoming = self._socket.makefile("rb")
         self._handler = _Forwarder(log, self)
         self._lock = threading.Lock()
-        self._shields = 0
+        self._shields, self._main_thread = 0, threading.get_ident()
         self._owes_exit = self.terminated = False
         FORK_GUARD.add(channel)  # which also gives a fork the default for SIGTERM
         sys.argv[:], self._levels, self._disabled = self.receive()
@@ -234,12 +234,12 @@ class Parent:
         return message
 
     def send(self, message: Sequence[object]) -> None:
-        with self.shielded(), self._lock:
+        with self, self._lock:
             self._write(message)
 
     def ask(self, message: Sequence[object]) -> Any:
         """Send a message, and return the reply. Any thread may call this."""
-        with self.shielded(), self._lock:
+        with self, self._lock:
             self._write(message)
             return self.receive()
 
@@ -247,18 +247,15 @@ class Parent:
         for frame in frames_of(message):
             self._socket.sendall(frame)
 
-    @contextmanager
-    def shielded(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Put off the exception for SIGTERM, which would leave half a message."""
-        main = threading.current_thread() is threading.main_thread()
-        if main:
+        if threading.get_ident() == self._main_thread:
             self._shields += 1
-        try:
-            yield
-        finally:
-            if main:
-                self._shields -= 1
-                self._exit_if_owed()
+
+    def __exit__(self, *_: object) -> None:
+        if threading.get_ident() == self._main_thread:
+            self._shields -= 1
+            self._exit_if_owed()
 
     def _terminate(self, *_: object) -> None:
         if not self.terminated:
@@ -284,7 +281,7 @@ class _Forwarder(logging.Handler):
             message = record.msg if isinstance(record.msg, dict) and not record.args else record.getMessage()
             fields = vars(record) | {"msg": message, "args": None, "exc_info": None}
             line = json.dumps(fields, default=str, skipkeys=True).encode() + b"\n"
-            with self._parent.shielded():
+            with self._parent:
                 while line:
                     line = line[os.write(self._fd, line) :]
         except Exception:  # noqa: BLE001 -- as in every handler
