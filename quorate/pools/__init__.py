@@ -9,14 +9,17 @@ directly. The manager starts and stops runners through a back end (`backend.py`)
 """
 
 from .backend import Backend, Launch
+from .command import Command
 from .errors import BootFailed, PoolError, PoolFull, PoolTimeout, RunnerLost
 from .orders import Orders
 from .pool import Pool
 from .status import PoolStatus, RunnerStatus
+from .subprocess import Subprocess
 
 __all__ = [
     "Backend",
     "BootFailed",
+    "Command",
     "Launch",
     "Orders",
     "Pool",
@@ -26,4 +29,5 @@ __all__ = [
     "PoolTimeout",
     "RunnerLost",
     "RunnerStatus",
+    "Subprocess",
 ]
