@@ -27,7 +27,7 @@ def load_before_the_loop(option: str, texts: list[str]) -> None:
     """
     for text in texts:
         try:
-            with _no_programs():
+            with no_programs():
                 load_all(option, [text])
         except ConfigError as error:
             if "no running event loop" not in str(error.__cause__):
@@ -35,7 +35,7 @@ def load_before_the_loop(option: str, texts: list[str]) -> None:
 
 
 @contextlib.contextmanager
-def _no_programs() -> Iterator[None]:
+def no_programs() -> Iterator[None]:
     """Refuse `asyncio.run` and `quorate.run` in this thread: an unguarded program would run in place of the node."""
     run, importer = asyncio.Runner.run, threading.current_thread()
 

@@ -17,6 +17,7 @@ REAL_RUNTIME = {
     "core/runtime/interpreter.py",
     "core/runtime/lifelines.py",
     "core/runtime/program.py",
+    "core/runtime/routes.py",
     "core/runtime/loop_monitor.py",
     "core/runtime/watchdog_process.py",
     # These ask the outside world for peers. A simulated node is told them.
@@ -24,6 +25,10 @@ REAL_RUNTIME = {
     "core/discovery/kubernetes.py",
     "core/discovery/multicast.py",
     "quorate/shared_metrics.py",  # its files are for the other processes of a web server
+    # The real sides of the port `Backend`.
+    "quorate/pools/command.py",
+    "quorate/pools/keeper.py",
+    "quorate/pools/subprocess.py",
     "jepsen_like/marks.py",  # it reads the library's source
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",

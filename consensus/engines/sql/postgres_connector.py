@@ -5,18 +5,16 @@ import ipaddress
 import os
 import socket
 import ssl
-from contextlib import suppress
 from itertools import cycle
 from typing import Any
 
 import asyncpg
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.routes import source_towards
 
 from .port import DatabaseProblem
 from .postgres_url import WHY_HIDDEN, Host, PostgresUrl
-
-RESOLVE_S = 2.0  # for a name, when a node looks for its own address
 
 # By SQLSTATE, or its beginning: what it means, and whether it lasts. After these errors, nothing was committed.
 _REFUSALS = {
@@ -86,10 +84,10 @@ class Connector:
             name = host.name or os.environ.get("PGHOST", "").partition(",")[0]
             if name in ("", "localhost") or name.startswith("/"):
                 return "127.0.0.1"
-            if address := await _source_towards(name):
+            if address := await source_towards(name):
                 return address
         # The name of a container resolves only while it runs.
-        address = await _source_towards(socket.gethostname())
+        address = await source_towards(socket.gethostname())
         if address is None or ipaddress.ip_address(address).is_loopback:
             raise DatabaseProblem(f"the host of the database {self.url.where} is unknown, or has no route")
         return address
@@ -194,17 +192,3 @@ def _system_tls(url: PostgresUrl) -> ssl.SSLContext:
     if given.get("ssl_min_protocol_version") == "TLSv1.3":
         context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context
-
-
-async def _source_towards(name: str) -> str | None:
-    with suppress(OSError, UnicodeError):
-        try:
-            found = socket.getaddrinfo(name, 5432, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
-        except socket.gaierror:
-            async with asyncio.timeout(RESOLVE_S):
-                found = await asyncio.get_running_loop().getaddrinfo(name, 5432, type=socket.SOCK_DGRAM)
-        for family, kind, _, _, address in found:
-            with suppress(OSError), socket.socket(family, kind) as probe:
-                probe.connect(address)
-                return str(probe.getsockname()[0])
-    return None
