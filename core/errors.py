@@ -242,7 +242,9 @@ class RemoteError(CallError):
         self.type_name = type_name
         self.text = text
         self.traceback_text = traceback_text
-        if str(type_name).startswith(("quorate.core.", "quorate.consensus.", "quorate.registry.")):
+        if str(type_name).startswith(
+            ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.pools.")
+        ):
             self.outcome = "unknown"
 
 

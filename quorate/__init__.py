@@ -188,14 +188,14 @@ if TYPE_CHECKING:
     )
 
     from .background import BackgroundNode, start
-    from .client import SyncClient, SyncEntities, SyncRef, SyncStream, connect
+    from .client import SyncClient, SyncEntities, SyncPool, SyncRef, SyncStream, connect
     from .loop import run
     from .members import Member
     from .monitoring.checks import health, notify_systemd
     from .monitoring.health import Health
     from .monitoring.vitals import Vitals
     from .node import Node
-    from .pools import BootFailed, Pool, PoolError, PoolFull, PoolStatus, PoolTimeout, RunnerLost
+    from .pools import BootFailed, Pool, PoolError, PoolFull, PoolRef, PoolStatus, PoolTimeout, RunnerLost
     from .presets import Preset
     from .topology import NodeInfo, Topology
 
@@ -313,6 +313,7 @@ __all__ = [
     "Pool",
     "PoolError",
     "PoolFull",
+    "PoolRef",
     "PoolStatus",
     "PoolTimeout",
     "Preset",
@@ -351,6 +352,7 @@ __all__ = [
     "SupervisorError",
     "SyncClient",
     "SyncEntities",
+    "SyncPool",
     "SyncRef",
     "SyncStream",
     "Sys",

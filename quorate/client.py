@@ -13,7 +13,16 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterator,
+    Sequence,
+)
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
 from types import TracebackType
@@ -22,7 +31,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, ReplyStream, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
-from quorate.core.values.exports import declared
+from quorate.core.values.exports import declared, is_pool
 from quorate.registry import Name, Singleton, Topic
 from quorate.registry.entities.coverage import PATIENCE_S
 from quorate.registry.entities.entities import CONCURRENCY, Entities, EntityInfo, EntityResult
@@ -31,6 +40,7 @@ from quorate.registry.groups.topic import GroupName
 from .loop import loop_factory
 from .node import Node
 from .node_config import STORE_VARIABLE
+from .pools import Pool, PoolRef, PoolStatus
 from .presets import Preset
 
 log = logging.getLogger("quorate.node")
@@ -208,19 +218,51 @@ class SyncEntities(Generic[One]):
         return self._client._with_node(run)
 
     def _iterate(self, begin: Callable[[Entities[One]], AsyncGenerator[R, None]]) -> Iterator[R]:
-        """After `break`, the event loop closes the async generator, because nothing refers to it any more."""
-        node, thread = self._client._running()
+        return self._client._iterate(lambda node: begin(self._find(node)))
 
-        async def generator() -> AsyncGenerator[R, None]:
-            return begin(self._find(node))
 
-        async def step() -> R:
-            return await anext(items)
+class SyncPool:
+    """A `PoolRef` for code without an event loop. Its methods also raise the errors of `Node.pool`."""
 
-        items = thread.run(generator())
-        with suppress(StopAsyncIteration):
-            while True:
-                yield thread.run(step())
+    def __init__(self, client: "SyncClient", pool: Pool) -> None:
+        self._client = client
+        self._pool = pool
+
+    @overload
+    def run(self, fn: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def run(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def run(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Run a function on a runner, and wait for its result. See `PoolRef.run`."""
+        return self._with_pool(lambda pool: pool.run(fn, *args, **kwargs))
+
+    def detach(self, fn: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Run a function that outlives its caller. See `PoolRef.detach`."""
+        self._with_pool(lambda pool: pool.detach(fn, *args, **kwargs))
+
+    @overload
+    def stream(
+        self, fn: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Generator[R, None, None]: ...
+    @overload
+    def stream(
+        self, fn: Callable[P, Iterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Generator[R, None, None]: ...
+    def stream(
+        self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Generator[Any, None, None]:
+        """Read what a generator yields on a runner. See `PoolRef.stream`."""
+        return self._client._iterate(lambda node: node.pool(self._pool).stream(fn, *args, **kwargs))
+
+    def status(self) -> PoolStatus:
+        """See `PoolRef.status`."""
+        return self._with_pool(PoolRef.status)
+
+    def _with_pool(self, work: Callable[[PoolRef], Awaitable[R]]) -> R:
+        async def run(node: Node) -> R:
+            return await work(node.pool(self._pool))
+
+        return self._client._with_node(run)
 
 
 class LoopThread:
@@ -322,6 +364,21 @@ class SyncClient:
         node, thread = self._running()
         return thread.run(work(node))
 
+    def _iterate(self, begin: Callable[[Node], AsyncGenerator[R, None]]) -> Generator[R, None, None]:
+        """After `break`, the event loop closes the async generator, because nothing refers to it any more."""
+        node, thread = self._running()
+
+        async def generator() -> AsyncGenerator[R, None]:
+            return begin(node)
+
+        async def step() -> R:
+            return await anext(items)
+
+        items = thread.run(generator())
+        with suppress(StopAsyncIteration):
+            while True:
+                yield thread.run(step())
+
     @property
     def node(self) -> Node:
         """The node. Use it only on its event loop: see `run`."""
@@ -354,6 +411,10 @@ class SyncClient:
         return SyncEntities(
             self, lambda node: node.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
         )
+
+    def pool(self, pool: Pool) -> SyncPool:
+        """Return a reference to an exported pool immediately. See `Node.pool`."""
+        return SyncPool(self, pool)
 
     def whereis(self, name: Name[S]) -> SyncRef[S] | None:
         """Find the process with a registered name. See `Registry.whereis`."""
@@ -496,7 +557,7 @@ def connect(
 def _warn_of_loops(exports: Sequence[Any]) -> None:
     if not isinstance(exports, Sequence):
         return  # the node reports that
-    kinds = [kind for kind in map(declared, exports) if isinstance(kind, type)]
+    kinds = [kind for kind in map(declared, exports) if isinstance(kind, type) and not is_pool(kind)]
     if loops := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
         log.warning(
             "quorate.connect() will not run %s, because a client only makes calls. To run loops and jobs in this "

@@ -63,6 +63,7 @@ from quorate.core.authentication.tls import TLSArgument
 from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
+from quorate.core.values.exports import is_pool
 from quorate.registry import (
     DrainReport,
     Entities,
@@ -99,6 +100,9 @@ from .operations import inspection
 from .operations.jobs import add_job_operations
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
+from .pools import Pool, PoolRef, PoolStatus
+from .pools.orders import ROLE as RUNNER
+from .pools.service import STATUS_S, Pools
 from .presets import Preset
 from .rejoining import SecondCluster, heal
 from .topology.keeper import TopologyKeeper
@@ -147,7 +151,7 @@ class Node(ProcessNode):
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd or a database, where nodes find each other in the store.
     * `exports`: classes that other nodes may start here, and message types. A singleton runs only on nodes that export
-      its class.
+      its class. Also pools, and the functions that they run.
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons, 0 for none.
@@ -185,6 +189,7 @@ class Node(ProcessNode):
     _outage: Outage | None = None
     _registry: Registry | None = None
     _singletons: Singletons | None = None
+    _pools: Pools | None = None
     _move: asyncio.Task[None] | None = None
 
     def __init__(
@@ -266,7 +271,7 @@ class Node(ProcessNode):
         )
         self._topology = TopologyKeeper(settings.topology, here, settings.setup.contacts)
         self._to_start = tuple(applications)
-        for thing in exports:
+        for thing in sorted(exports, key=lambda one: not is_pool(one)):  # plain functions need a pool
             self.export(thing)
         self._started = False
         self._failed: Exception | None = None
@@ -315,6 +320,11 @@ class Node(ProcessNode):
     def alone(self) -> bool:
         """Whether the store is in this node's own memory, although `store="memory"` was not asked for."""
         return not self._settings.setup.shared and self._settings.setup.engine != "memory"
+
+    @cached_property  # so a subclass may assign its own `version`
+    def version(self) -> str:
+        """The version of the application, as it was given to this node."""
+        return self._settings.labels.version
 
     def link_stats(self) -> dict[str, LinkStats]:
         """The traffic on each link, by the name of its peer."""
@@ -375,6 +385,37 @@ class Node(ProcessNode):
         `concurrency` limits the calls of `each`. `timeout_s` is for each partition, call and deletion. Raises `NotASingleton`, `ConfigError`.
         """
         return self.singletons.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
+
+    def pool(self, pool: Pool) -> PoolRef:
+        """Return a reference to an exported pool, immediately: `await node.pool(video).run(make_thumbnail, path)`.
+
+        Raises `ConfigError` if this node does not export the pool, or if no runner could join its cluster.
+        """
+        return self._part(self._pools).ref(pool)
+
+    async def pools(self, *, timeout_s: float = STATUS_S) -> list[PoolStatus]:
+        """The status of each pool that a running node exports. Its `manager` is "" if that has not replied in `timeout_s`."""
+        return await self._part(self._pools).statuses(timeout_s)
+
+    def managed_pools(self) -> list[PoolStatus]:
+        """The status of each pool whose manager runs on this node, for metrics."""
+        return [] if self._pools is None else self._pools.managed_here()
+
+    def _contacts_for_runners(self) -> tuple[str, ...]:
+        settings = self._settings
+        if not settings.setup.shared:
+            raise ConfigError(
+                f"the store of {self.name} is in its own memory, so no runner of a pool can join it. Give the node a data_dir, "
+                'or store="sqlite://quorate.db"'
+            )
+        if NodeName.parse(self.name, own=True).port == 0:
+            raise ConfigError(
+                f'{self.name} has the topology "none", so it cannot link with the runners of a pool. Use another topology'
+            )
+        if settings.setup.external:
+            return ()
+        own = [self.name] if settings.setup.keeps_log else []
+        return tuple(dict.fromkeys([*self.store.status().voters, *own, *settings.contacts]))
 
     # -- start and stop ------------------------------------------------------------------------------------
 
@@ -529,6 +570,8 @@ class Node(ProcessNode):
         self._store = await self._open_store(links)
         self._follow_store(self._store, links)
         singletons = self._open_registry(self._store)
+        version = self._settings.labels.version if self.listed else None
+        self._pools = Pools(self, self._store.session, singletons, version, self._contacts_for_runners)
         self._operations.open(links)
         await singletons.start()
         if self._settings.setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it
@@ -655,6 +698,7 @@ class Node(ProcessNode):
             weight=settings.weight,
             labels=settings.labels,
             listed=listed,
+            declares=RUNNER not in settings.labels.roles,
             states=self._states,
             # Singletons may need the applications, and states that are parked under old names.
             draining=bool(self._to_start) or (self._data_dir is not None and self._data_dir.moving),
@@ -692,6 +736,8 @@ class Node(ProcessNode):
             self._closes_states = False
             await self._states.close()
         await self._stop_processes()
+        if self._pools is not None:
+            await self._pools.close()
         self._topology.stop()
         if self._registry is not None:
             await self._registry.close()

@@ -29,9 +29,16 @@ def runs_as(thing: object) -> Code | None:
 
 
 def declared(thing: object) -> object:
-    """The class that is exported in place of a function with `@cron` or `@every`. Anything else is returned unchanged."""
+    """The class that is exported in place of a `Pool`, or of a function with `@cron` or `@every`. Anything else is returned unchanged."""
     declare = getattr(thing, "__dict__", {}).get("_quorate_declares")
     return thing if declare is None else declare(thing)
+
+
+def is_pool(thing: object) -> bool:
+    """Whether this is a `Pool`, the class that is exported in its place, or `Exports` with one."""
+    if isinstance(thing, Exports):
+        return thing._has_pool
+    return hasattr(thing, "_quorate_pool")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, eq=False)
@@ -56,13 +63,15 @@ class Exports:
         self._servers: dict[str, type[Any]] = {}
         self._factories: dict[type, Factory] = {}
         self._registered: dict[type, RegisteredType[Any]] = {}
+        self._has_pool = False
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Export an object under a name, and return it.
 
         It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, msgspec struct or
         pydantic model, a named tuple, an enum or an exception type. It can also be the result of `factory` or
-        `register_type`, a function with `@only_one`, `@cron` or `@every`, or other `Exports`.
+        `register_type`, a function with `@only_one`, `@cron` or `@every`, a `Pool`, or other `Exports`.
+        After a `Pool`, it can be any function or generator function.
         Exporting the same object twice has no effect.
 
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
@@ -117,6 +126,7 @@ class Exports:
         if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
             self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)
         if runs_as(thing) == "server":
+            self._has_pool |= is_pool(thing)
             self._servers |= {
                 name: cast(type[Any], one) for name, one in self._things.items() if one is thing
             }
@@ -146,6 +156,11 @@ class Exports:
         thing = self._things.get(name)
         return thing if runs_as(thing) == "server" or inspect.iscoroutinefunction(thing) else None
 
+    def function(self, name: str) -> Callable[..., Any] | None:
+        """The function of any kind that is exported under a name, or None."""
+        thing = self._things.get(name)
+        return thing if inspect.isfunction(thing) or inspect.iscoroutinefunction(thing) else None
+
     def servers(self) -> dict[str, type[Any]]:
         """The exported server classes by name."""
         return self._servers.copy()
@@ -168,14 +183,14 @@ class Exports:
         return self._registered.get(kind)
 
     def _problem(self, thing: object) -> str | None:
-        if inspect.iscoroutinefunction(thing):
+        if inspect.iscoroutinefunction(thing) or (self._has_pool and inspect.isfunction(thing)):
             return None
         if isinstance(thing, type):
             if runs_as(thing) is not None or issubclass(thing, Enum | Exception) or thing in self._registered:
                 return None
             if (names := field_names_of(thing)) is not None:
                 return why_not_whole(thing, names)
-        hint = ". To run a function, give it @quorate.only_one, @quorate.cron or @quorate.every"
+        hint = ". To run a function, give it @quorate.only_one, @quorate.cron or @quorate.every, or export a quorate.Pool first"
         return (
             "only GenServer and EventHandler classes, async def bodies, frozen dataclasses, structs and models, named "
             "tuples, enums and exception types can be exported; for other classes, export quorate.register_type(...)"

@@ -11,6 +11,7 @@ directly. The manager starts and stops runners through a back end (`backend.py`)
 from .backend import Backend, Launch
 from .command import Command
 from .errors import BootFailed, PoolError, PoolFull, PoolTimeout, RunnerLost
+from .handle import PoolRef
 from .orders import Orders
 from .pool import Pool
 from .status import PoolStatus, RunnerStatus
@@ -25,6 +26,7 @@ __all__ = [
     "Pool",
     "PoolError",
     "PoolFull",
+    "PoolRef",
     "PoolStatus",
     "PoolTimeout",
     "RunnerLost",

@@ -1,7 +1,7 @@
 """What a runner is told when it is started."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -9,6 +9,11 @@ from quorate.core import ConfigError
 
 VARIABLE = "QUORATE_RUNNER"
 ROLE = "quorate-runner"
+
+
+def pool_of(roles: Collection[str], tags: Mapping[str, str]) -> str | None:
+    """The pool whose runner has these labels, or None for any other node."""
+    return tags.get("pool") if ROLE in roles else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from dataclasses import KW_ONLY, dataclass
 from quorate.core import ConfigError
 
 from .backend import Backend
+from .manager import manager_class
 
 RUNNERS_LIMIT = 1000
 
@@ -60,6 +61,8 @@ class Pool:
                 raise ConfigError(
                     f"{setting} of the pool {name!r} must be a finite number of seconds over 0, not {value!r:.100}"
                 )
+        manager = manager_class(self)
+        vars(self).update(_quorate_pool=self, _quorate_declares=lambda _: manager)
 
     def _check_count(self, setting: str, least: int, most: int) -> None:
         value = getattr(self, setting)

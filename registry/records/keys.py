@@ -4,6 +4,7 @@
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
+    pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
     so/<name>  its owner                                  in the session of the owner's node
@@ -42,6 +43,7 @@ NAMES = b"n/"
 RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"
+RUNNERS = b"pr/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"
 OWNERS = b"so/"

@@ -83,8 +83,8 @@ class Parts:
         self._eras = Eras(store)
         self._many = MANY
 
-    def open(self, get: Get) -> None:
-        """`get(name)` has a singleton run."""
+    def open(self, get: Get | None) -> None:
+        """`get(name)` has a singleton run. Without it, exports start nothing."""
         self.transport.submit(self.directory.open)
         self.sweeper.open()
         self._dropped_jobs.open()
@@ -201,7 +201,7 @@ class Parts:
                 count,
             )
 
-    def _tick(self, get: Get) -> None:
+    def _tick(self, get: Get | None) -> None:
         now = self._clock.monotonic()
         self._late_s.append(now - self._due)
         self._due = now + TICK_S
@@ -211,7 +211,8 @@ class Parts:
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)
         self.controller.tick()
-        self._start_exported(get)
+        if get is not None:
+            self._start_exported(get)
         self._warn_of_many()
 
     def _start_exported(self, get: Get) -> None:

@@ -84,6 +84,7 @@ class Singletons:
         draining: bool = False,
         labels: Labels = NO_LABELS,
         listed: bool = True,
+        declares: bool = True,
         states: StateStore | None = None,
         config: HostConfig | None = None,
         max_moves: int = MAX_MOVES,
@@ -95,6 +96,7 @@ class Singletons:
         )
         self._record = parts.record
         self._only_calls = not listed
+        self._declares = declares  # whether its exports start loops, jobs and the managers of pools
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
         self._host, self._router = parts.host, parts.router
         self.tally = parts.directory.tally  # for monitoring
@@ -115,7 +117,7 @@ class Singletons:
                     self._node.exports.export(part)
             if issubclass(kind, Function) and kind._quorate_blocks and not self._only_calls:
                 require_runnable(kind._quorate_function, self._node.runtime)
-        self._parts.open(self.get)
+        self._parts.open(self.get if self._declares else None)
 
     async def get(self, name: Name[S], *, pin: str | None = None, timeout_s: float | None = None) -> Ref[S]:
         """Return a reference to the singleton, which the cluster keeps running from now on.
@@ -316,6 +318,10 @@ class Singletons:
     def status_of(self, name: object) -> SingletonStatus | None:
         """The status of a singleton, as this node last knew it, or None if there is none with that name."""
         return next(iter(self._described([encode_name(term_of(name))])), None)
+
+    def ref_of(self, name: object) -> Ref[Any]:
+        """A reference to a singleton of any class. Unlike `get`, it starts none."""
+        return self._router.ref(encode_name(term_of(name)))
 
     def pid_of(self, name: object) -> Pid | None:
         """The process of a singleton, or None if it does not run on this node."""

@@ -22,7 +22,7 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
     }
 ROOTS = {"QuorateError", "CallError"}
 UNKNOWN = {
-    *("OutcomeUnknown", "CallTimeout", "CalleeExited", "NodeDown"),
+    *("OutcomeUnknown", "CallTimeout", "CalleeExited", "NodeDown", "RunnerLost"),
     *("OwnerTimeout", "OwnerExited", "OwnerUnreachable"),
 }
 YES = {"RemoteError", "ResultLost", "PartlyDone"}

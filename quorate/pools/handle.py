@@ -1,0 +1,248 @@
+"""The caller's side of a pool: it gets a slot from the manager, and calls the runner."""
+
+import inspect
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, ParamSpec, TypeVar, overload
+
+from quorate.core import (
+    CalleeExited,
+    ConfigError,
+    GenServer,
+    NodeDown,
+    NoProcess,
+    NotCallable,
+    NotConnected,
+    Pid,
+    ProcessNode,
+    QuorateError,
+    Ref,
+    ResultLost,
+    Task,
+)
+from quorate.core.goals import reachable
+from quorate.core.processes.calls import Request
+from quorate.core.processes.tasks.task import TaskResult, start_task
+from quorate.core.scheduling.call_context import current_process
+
+from .errors import RunnerLost
+from .runner import DETACH, DONE, EXITED, INVALID, REFUSED, RUN, SERVER, UNSENT, Runner
+from .slots import Slot, Slots, Turn
+from .status import PoolStatus
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S", bound=GenServer)
+
+REPEATS = 5  # of an idempotent function
+
+
+class PoolRef:
+    """A pool, as `Node.pool` returns it. It runs exported functions, `def` or `async def`, on runners with this node's version.
+
+    Work ends with its caller: if that is cancelled, if its process exits, or if its node or the link to it is lost. Only
+    `detach` is exempt. There is no limit on the time that work takes; use `asyncio.timeout` for one.
+
+    All methods raise:
+
+    * `PoolFull`, `PoolTimeout`, `BootFailed` and `PoolError` if there is no slot, `ConfigError` if the function is not exported
+      here, `NotCallable` if it is not on the runner, `EncodeError` and `TooLarge`. Nothing happened.
+    * `RemoteError` if the function has raised.
+    * `RunnerLost`: the outcome is unknown. An `@idempotent` function is first run again, up to five times.
+    """
+
+    def __init__(self, node: ProcessNode, slots: Slots, status: Callable[[], Awaitable[PoolStatus]]) -> None:
+        self._node, self._kernel, self._slots, self._status = node, node.kernel, slots, status
+
+    @overload
+    async def run(
+        self, fn: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def run(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def run(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Run a function on a runner, and return its result."""
+        return await self._work(RUN, fn, self._name_of(fn), args, kwargs)
+
+    @overload
+    async def start(
+        self, fn: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Task[R]: ...
+    @overload
+    async def start(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Task[R]: ...
+    async def start(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Task[Any]:
+        """Wait for a slot, and return a task that runs a function there. Its errors are raised only where it is awaited."""
+        kernel, name, turn = self._kernel, self._name_of(fn), Turn()
+        slot = await self._slots.take(turn)
+        outcome = TaskResult(kernel.loop.create_future(), name, kernel.name)
+
+        async def work() -> object:
+            try:
+                return await self._work(RUN, fn, name, args, kwargs, turn, slot)
+            except Exception as error:  # noqa: BLE001 -- raised where the task is awaited
+                return outcome.fail(error)
+
+        task: Task[Any] = Task(kernel, start_task(kernel, work, (), {}, outcome, None).pid, None, outcome)
+        self._tie(task.pid, task.cancel)
+        return task
+
+    async def detach(self, fn: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Run a function that outlives its caller. Returns when a runner has accepted it.
+
+        Its result is dropped, and its exception is logged on the runner. If the runner is lost later, so is the work.
+        """
+        await self._work(DETACH, fn, self._name_of(fn), args, kwargs)
+
+    async def start_server(self, server: Callable[P, S], /, *args: P.args, **kwargs: P.kwargs) -> Ref[S]:
+        """Start an exported server on a runner. It holds a slot until it exits, and is never restarted."""
+        if not (isinstance(server, type) and issubclass(server, GenServer)):
+            raise TypeError(f"{server!r:.200} is not a GenServer class; for a function, use run()")
+        return Ref(self._kernel, await self._work(SERVER, server, self._exported(server), args, kwargs))
+
+    @overload
+    def stream(
+        self, fn: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[R, None]: ...
+    @overload
+    def stream(
+        self, fn: Callable[P, Iterator[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[R, None]: ...
+    def stream(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[Any, None]:
+        """Read what a generator yields on a runner: `async for frame in pool.stream(frames, path)`.
+
+        It starts when the first item is asked for, and ends when the stream is closed. If an `@idempotent` generator runs
+        again, as many items are dropped as were read.
+        """
+        if not _yields(fn):
+            raise TypeError(f"{fn!r:.200} is not a generator function; use run()")
+        return self._stream(fn, self._exported(fn), args, kwargs)
+
+    async def status(self) -> PoolStatus:
+        """Ask the manager for the pool's runners and waiting callers."""
+        return await self._status()
+
+    def _name_of(self, fn: object) -> str:
+        if isinstance(fn, type) or _yields(fn):
+            raise TypeError(
+                f"{fn!r:.200} is not a plain function; use stream() for a generator, and start_server() for a server"
+            )
+        return self._exported(fn)
+
+    def _exported(self, thing: object) -> str:
+        try:
+            return self._node.exports.name_of(thing)
+        except ConfigError:
+            raise ConfigError(
+                f"{thing!r:.200} is not exported, so nothing happened. No code travels to a runner: add it to the `exports` of "
+                "the Node, beside the pool"
+            ) from None
+
+    async def _work(
+        self,
+        kind: str,
+        fn: object,
+        name: str,
+        args: Any,
+        kwargs: Any,
+        turn: Turn | None = None,
+        slot: Slot | None = None,
+    ) -> Any:
+        kernel, slots, turn = self._kernel, self._slots, turn or Turn()
+        while True:
+            slot = slot or slots.spare() or await self._take(turn)
+            try:
+                code, value, *_ = await kernel.call(
+                    slot.runner, "work", (slot.ticket, kernel.name, kind, name, *args), kwargs, None
+                )
+            except (NodeDown, NoProcess, CalleeExited) as error:
+                self._broken(fn, name, slot, turn, error)
+            except QuorateError:
+                slots.give_back(slot)
+                raise
+            except BaseException:
+                self._cancel(slot)
+                raise
+            else:
+                if code != DONE:
+                    self._not_done(fn, name, slot, turn, code, value)
+                else:
+                    if kind == RUN:
+                        slots.give_back(slot)
+                    elif kind == SERVER:
+                        self._tie(value, partial(self._cancel, slot))
+                    return value
+            slot = None
+
+    async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
+        turn, position = Turn(), 0
+        while True:
+            slot = await self._take(turn)
+            runner: Ref[Runner] = Ref(self._kernel, slot.runner, None)
+            try:
+                async with runner.stream(Runner.items, slot.ticket, name, position, *args, **kwargs) as items:
+                    async for reply in items:
+                        if reply[0] != DONE:
+                            break
+                        position, turn.repeats = position + 1, 0
+                        yield reply[1]
+                    else:
+                        self._slots.release(slot.ticket)
+                        return
+            except (NodeDown, NoProcess, CalleeExited) as error:
+                self._broken(fn, name, slot, turn, error)
+            except QuorateError:
+                self._slots.release(slot.ticket)
+                raise
+            else:
+                self._not_done(fn, name, slot, turn, reply[0], reply[1])
+
+    async def _take(self, turn: Turn) -> Slot:
+        try:
+            return await self._slots.take(turn)
+        except QuorateError as error:
+            if turn.lost is None:
+                raise
+            raise RunnerLost(f"{turn.lost}. It could not run again: {error}") from error
+
+    def _broken(self, fn: object, name: str, slot: Slot, turn: Turn, error: QuorateError) -> None:
+        """The call has failed. Returns if it is to be made again."""
+        self._slots.release(slot.ticket)
+        if isinstance(error, NotConnected | NoProcess):
+            turn.missed(slot.runner.node if isinstance(error, NotConnected) else None)
+        else:
+            self._lost(fn, turn, f"the runner {slot.runner.node} was lost during {name} ({error})")
+
+    def _not_done(self, fn: object, name: str, slot: Slot, turn: Turn, code: int, text: str) -> None:
+        """The runner has replied without a result. Returns if the call is to be made again."""
+        self._slots.release(slot.ticket)
+        if code == REFUSED:
+            turn.missed(None)
+        elif code == INVALID:
+            raise NotCallable(text) if turn.lost is None else RunnerLost(f"{turn.lost}. Then {text}")
+        elif code == UNSENT:
+            raise ResultLost(text)
+        elif code == EXITED:
+            raise CalleeExited(f"{name} has ended without a result on {slot.runner.node}: {text}")
+        else:
+            self._lost(fn, turn, f"{name} was cut short on the runner {slot.runner.node} ({text})")
+
+    def _lost(self, fn: object, turn: Turn, what: str) -> None:
+        turn.repeat(f"{what}, so the outcome is unknown")
+        if not hasattr(fn, "_quorate_idempotent") or turn.repeats > REPEATS:
+            raise RunnerLost(turn.lost) from None
+        reachable("pools: an idempotent function runs again")
+
+    def _cancel(self, slot: Slot) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._kernel.forward(slot.runner, Request("cancel", (slot.ticket,), {}, None))
+
+    def _tie(self, work: Pid, end: Callable[[], object]) -> None:
+        """Call `end` if the calling process exits before `work`. The monitor also keeps the link to its node up."""
+        kernel, owner = self._kernel, current_process()
+        watch = None if owner is None else kernel.watch(owner, lambda _: end())
+        kernel.watch(work, lambda _: None if watch is None else kernel.unwatch(watch))
+
+
+def _yields(fn: object) -> bool:
+    return inspect.isgeneratorfunction(fn) or inspect.isasyncgenfunction(fn)

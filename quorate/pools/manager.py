@@ -1,0 +1,322 @@
+"""The manager of a pool: a singleton that carries out what `manager_machine.py` decides.
+
+Its checkpoint has the pool's group and the records of the runners. It learns of runners from their keys (`runner.py`), and has one
+call outstanding at each, which the runner answers when its slots change. So an idle pool causes no traffic.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from quorate.consensus import Event, KeyValue, StoreError
+from quorate.core import Backoff, From, NodeLost, Pid, QuorateError, Ref, Timer, current_log, sleep
+from quorate.registry import Singleton
+from quorate.registry.records.keys import RUNNERS
+
+from .launcher import PATIENCE_S, Launcher
+from .manager_machine import Admit, Boot, Dismiss, Effect, Grant, ManagerMachine, Record, Refuse, Save, Stop
+from .runner import Runner, manager_name
+from .status import PoolStatus, to_values
+
+if TYPE_CHECKING:
+    from .pool import Pool
+
+LOGGER = "quorate.pools"
+GRANTED = "granted"
+FORMAT = 1  # of the checkpoint
+BATCH = 100  # effects in one turn of the loop
+RETRY_S = 0.2
+FIRST_LOOK_S, MAX_LOOK_S = 0.2, 1.0  # between the looks whether a starting runner still exists
+MAX_SWEEP_S = 120.0  # between the looks for runners without a record
+ATTEMPTS = 3  # of a back end's `stop`
+
+
+def manager_class(pool: "Pool") -> type["Manager"]:
+    """The class that is exported in place of a pool."""
+    name = manager_name(pool.name)
+    members = {
+        "_quorate_pool": pool,
+        "_quorate_name": name,
+        "_quorate_only_one": name,
+        "__module__": __name__,
+    }
+    return type(f"Pool({pool.name})", (Manager,), members)
+
+
+class Manager(Singleton[Any]):
+    """Hands out the slots of one pool, and starts and stops its runners."""
+
+    _quorate_pool: ClassVar["Pool"]
+
+    def __init__(self) -> None:
+        self._callers: dict[str, From[Sequence[Any]]] = {}
+        self._clock = self.node.runtime.clock
+        self._tasks: asyncio.TaskGroup | None = None  # while `run` acts
+
+    def take_over(self, state: Sequence[Any] | None) -> None:
+        node, pool = self.node, self._quorate_pool
+        self._send_away()
+        token = node.runtime.entropy.token
+        self._is_new = state is None
+        _, self._group, records, *_ = state or (FORMAT, f"{pool.name}-{token(4).hex()}", ())
+        self._version: str = node.version
+        self._machine = ManagerMachine(pool, node.name, self._version, f"{self._group}-{token(3).hex()}")
+        self._machine.adopt(Record(*one[:3]) for one in records)
+        self._launcher = Launcher(node.kernel, pool, self._group)
+        self._pids: dict[str, Pid] = {}  # of the runners that are present
+        self._talks: dict[str, asyncio.Task[None]] = {}  # with each of those
+        self._sweeping: asyncio.Task[None] | None = None
+        self._wake = asyncio.Event()
+        self._timer: Timer | None = None
+        self._due = math.inf
+        self.process.monitor_nodes(True)
+
+    # -- callers -------------------------------------------------------------------------------------------
+
+    def acquire(
+        self, ticket: str, version: str | None, node: str, waited_s: float, left_s: float
+    ) -> Sequence[Any]:
+        """Reply with `GRANTED`, a runner and whether the slot is reusable; or with a `Refusal` and its text."""
+        caller: From[Sequence[Any]] = self.caller()
+        self._callers[ticket], now = caller, self._clock.monotonic()
+        self._machine.ask(
+            ticket, self._version if version is None else version, node, now - waited_s, now + left_s
+        )
+        self._act()
+        return caller.later()
+
+    def release(self, ticket: str) -> None:
+        self._machine.release(ticket)
+        self._act()
+
+    def status(self) -> Sequence[Any]:
+        return to_values(self._machine.status())
+
+    def _quorate_status(self) -> PoolStatus | None:
+        return self._machine.status() if hasattr(self, "_machine") else None
+
+    def handle_info(self, message: object) -> None:
+        if isinstance(message, NodeLost):
+            self._machine.node_lost(message.node)
+            self._act()
+
+    def _send_away(self) -> None:
+        callers, self._callers = self._callers, {}
+        for caller in callers.values():
+            caller.reply(["again", ""])
+
+    # -- the store and the clock ---------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        prefix, events = RUNNERS + f"{self._quorate_pool.name}/".encode(), deque[Event]()
+
+        def changed(more: Sequence[Event]) -> None:
+            events.extend(more)
+            self._wake.set()
+
+        watch = self.node.store.watch(prefix, changed)
+        try:
+            revision = await self._load(prefix)
+            async with asyncio.TaskGroup() as tasks:
+                self._tasks, self._context = tasks, copy_context()
+                try:
+                    if not self._is_new:
+                        self._sweep_soon()
+                    while True:
+                        self._wake.clear()
+                        while events:
+                            if (event := events.popleft()).revision > revision:
+                                self._key_changed(event.key.removeprefix(prefix).decode(), event.now)
+                        self._act()
+                        await self._wake.wait()
+                finally:
+                    self._tasks = None
+        finally:
+            watch.cancel()
+            if self._timer is not None:
+                self._timer.cancel()
+            self._send_away()
+
+    async def _load(self, prefix: bytes) -> int:
+        """Find all runners that an earlier manager may have admitted. Returns the revision of that."""
+        while True:
+            try:
+                keys = await self.node.store.range(prefix)
+            except StoreError:
+                await sleep(self._clock, RETRY_S)
+            else:
+                for item in keys:
+                    self._key_changed(item.key.removeprefix(prefix).decode(), item)
+                return int(keys.revision)
+
+    def _key_changed(self, id: str, item: KeyValue | None) -> None:
+        pid = None if item is None else self.node.kernel.codec.decode(item.value)[0]
+        if id in self._pids and self._pids[id] != pid:
+            del self._pids[id]
+            self._talk(id, None)
+            self._machine.vanished(id)
+        if pid is not None and id not in self._pids:
+            self._pids[id] = pid
+            self._machine.appeared(id, pid.node)
+
+    def _act(self) -> None:
+        if self._tasks is None:
+            return
+        now, effects = self._clock.monotonic(), self._machine.effects
+        due = self._machine.decide(now)
+        for _ in range(min(BATCH, len(effects))):
+            self._carry_out(effects.popleft())
+        if effects:
+            self._wake.set()
+        if due < self._due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._due, self._timer = due, self._clock.call_later(max(0.001, due - now), self._ring)
+
+    def _ring(self) -> None:
+        self._due = math.inf
+        self._wake.set()
+
+    def _carry_out(self, effect: Effect) -> None:
+        match effect:
+            case Grant(ticket, runner, reusable):
+                pid = self._pids.get(runner)
+                self._answer(ticket, ["again", ""] if pid is None else [GRANTED, pid, reusable])
+            case Refuse(ticket, why, text):
+                self._answer(ticket, [why, text])
+            case Save(records):
+                self._spawn(self._save(records))
+            case Boot(record, adopted):
+                self._spawn(self._boot(record, adopted))
+            case Admit(runner) if runner in self._pids:
+                self._talk(runner, self._follow(runner, self._pids[runner]))
+            case Dismiss(runner) if runner in self._pids:
+                self._talk(runner, self._dismiss(self._pids[runner]))
+            case Stop(runner, starter):
+                self._spawn(self._stop(runner, starter))
+            case _:
+                pass
+
+    def _answer(self, ticket: str, answer: Sequence[Any]) -> None:
+        if (caller := self._callers.pop(ticket, None)) is not None:
+            caller.reply(answer)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        assert self._tasks is not None
+        return self._tasks.create_task(work, context=self._context.copy())
+
+    async def _save(self, records: Sequence[Record]) -> None:
+        while True:
+            try:
+                await self.checkpoint([FORMAT, self._group, [list(one) for one in records]])
+            except StoreError:
+                await sleep(self._clock, RETRY_S)
+            else:
+                break
+        self._machine.saved()
+        self._act()
+
+    # -- runners -------------------------------------------------------------------------------------------
+
+    def _talk(self, id: str, work: Coroutine[Any, Any, None] | None) -> None:
+        if id in self._talks:
+            self._talks.pop(id).cancel()
+        if work is not None:
+            self._talks[id] = self._spawn(work)
+
+    async def _follow(self, id: str, pid: Pid) -> None:
+        runner: Ref[Runner] = Ref(self.node.kernel, pid, None)
+        backoff, first = Backoff(RETRY_S, 2.0), True
+        while True:
+            try:
+                slots, held, ended, leaving, *_ = await runner.call(
+                    Runner.report, self.pid, self.fence, first
+                )
+            except QuorateError:
+                first = True
+                self._machine.unlinked(id)
+                self._act()
+                await sleep(self._clock, backoff.next_s())
+            else:
+                first = False
+                backoff.reset()
+                self._machine.reported(id, slots, held, ended, leaving)
+                self._act()
+
+    async def _dismiss(self, pid: Pid) -> None:
+        runner: Ref[Runner] = Ref(self.node.kernel, pid)
+        while True:
+            with suppress(QuorateError):
+                return await runner.call(Runner.dismiss)
+            await sleep(self._clock, MAX_LOOK_S)
+
+    async def _boot(self, record: Record, adopted: bool) -> None:
+        until = self._clock.monotonic() + self._quorate_pool.boot_s
+        why = "" if adopted else await self._launcher.start(record)
+        why = why or await self._why_not_booted(record, until)
+        if why and not adopted and self._machine.is_starting(record.id):
+            output = await self._launcher.output(record)
+            why = f"the runner {record.id} {why}" + (f". The end of its output:\n{output}" if output else "")
+            current_log(LOGGER).error("the pool %r has no new runner: %s", self._quorate_pool.name, why)
+        if why:
+            self._sweep_soon()
+        self._machine.boot_ended(record.id, why, self._clock.monotonic())
+        self._act()
+
+    async def _why_not_booted(self, record: Record, until: float) -> str:
+        """Wait for the end of a boot. Returns "" if the runner has joined."""
+        backoff, links = Backoff(FIRST_LOOK_S, MAX_LOOK_S), self.node.lowlevel
+        while self._machine.is_starting(record.id):
+            pid, left_s = self._pids.get(record.id), until - self._clock.monotonic()
+            if pid is not None and (forbidden := links.link_forbidden(pid.node)) is not None:
+                return f"cannot be linked with: {forbidden}. Allow links with the role 'quorate-runner'"
+            if left_s <= 0 and pid is not None:
+                return f"has joined as {pid.node}, but cannot be reached: {links.link_problem(pid.node) or 'no reply'}"
+            if left_s <= 0:
+                return f"has not joined the cluster within {self._quorate_pool.boot_s:g} s (boot_s)"
+            await sleep(self._clock, min(backoff.next_s(), left_s + 0.001))
+            if record.id not in self._pids and self._machine.is_starting(record.id):
+                with suppress(QuorateError):
+                    if (
+                        record.id not in await self._launcher.list(record.starter)
+                        and record.id not in self._pids
+                    ):
+                        return "has exited before it was ready"
+        return ""
+
+    async def _stop(self, id: str, starter: str) -> None:
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                await self._launcher.stop(id, starter)
+                break
+            except QuorateError as error:
+                if attempt == ATTEMPTS:
+                    self._sweep_soon()
+                    current_log(LOGGER).warning(
+                        "cannot stop the runner %s, which has to exit by itself: %s", id, error
+                    )
+                else:
+                    await sleep(self._clock, attempt * RETRY_S)
+        self._machine.stopped(id)
+        self._act()
+
+    def _sweep_soon(self) -> None:
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+        self._sweeping = self._spawn(self._sweep())
+
+    async def _sweep(self) -> None:
+        """Stop the runners that have no record. It looks again, ever more rarely, because a start may land late."""
+        backoff = Backoff(MAX_LOOK_S, MAX_SWEEP_S)
+        while True:
+            try:
+                self._machine.listed(await self._launcher.list(self.node.name))
+            except QuorateError:
+                await sleep(self._clock, min(backoff.next_s(), PATIENCE_S))
+            else:
+                self._act()
+                await sleep(self._clock, backoff.next_s())
