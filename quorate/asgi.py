@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from .core import ConfigError
 from .node import Node
-from .node_options import NodeOptions, checked_options, warn_if_alone
+from .node_options import MAKES_NODE, NodeOptions, checked_options, warn_if_alone
 
 if TYPE_CHECKING:
     from .shared_metrics import SharedMetrics
@@ -79,6 +79,7 @@ def lifespan(
                 yield State(node=node)
             await node.drain(drain_s)
 
+    setattr(run, MAKES_NODE, create)
     return run
 
 
@@ -118,6 +119,7 @@ class WithNode:
         self._app = app
         self._lifespan = lifespan(create, ready_s=ready_s, drain_s=drain_s, metrics=metrics, **options)
         self._state: dict[str, Any] = {}
+        setattr(self, MAKES_NODE, getattr(self._lifespan, MAKES_NODE))
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":

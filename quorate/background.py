@@ -14,7 +14,10 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
 from typing import Self, Unpack, cast
 
 from quorate.consensus import NoQuorum
@@ -26,7 +29,8 @@ from . import launchers
 from .client import ClientNode, LoopThread, SyncClient
 from .monitoring.health import Health
 from .node import Node
-from .node_options import NodeOptions, checked_options, require_seconds, warn_if_alone
+from .node_options import MAKES_NODE, NodeOptions, checked_options, require_seconds, warn_if_alone
+from .pools.orders import VARIABLE as RUNNER_VARIABLE
 
 log = logging.getLogger("quorate.node")
 
@@ -34,6 +38,7 @@ OPEN_S = 60.0  # how long a call waits for the node to open
 CLOSE_S = 30.0  # how long a stop waits beyond the drain, so that a blocked event loop cannot keep the process
 BRIEF_S = 3.0  # a script that ends so soon after its start has probably forgotten to wait
 _OF_OWNERS = ("voters", "data_dir", "role", "states", "applications", "watchdog")
+_FOR_RUNNER = ContextVar("quorate_imports_for_runner", default=False)
 
 
 class NodeThread:
@@ -115,9 +120,9 @@ class BackgroundNode(SyncClient):
     """
 
     def __init__(self, options: NodeOptions, drain_s: float, *, in_job: bool = False) -> None:
-        self._in_job = (
-            in_job  # the child process of a blocking job, which has to get past the import of its module
-        )
+        # A runner, or the child process of a blocking job. Both have to get past the import of the module.
+        self._in_job = in_job
+        setattr(self, MAKES_NODE, partial(Node, **options))
         self._options = options
         self._drain_s = drain_s
         # By process id. A child keeps those of its parent, because their finalizers would act on the parent's event loop.
@@ -137,6 +142,8 @@ class BackgroundNode(SyncClient):
 
     def ready(self, *, timeout_s: float = 60.0) -> None:
         """Wait until the node has joined its cluster. Raises what `Node.open` and `Node.ready` raise."""
+        if _FOR_RUNNER.get():
+            return
         thread = self._opened(timeout_s)
         if thread.failure is not None:
             raise thread.failure
@@ -201,6 +208,11 @@ class BackgroundNode(SyncClient):
             if os.getpid() not in self._threads:
                 if self._stopped:
                     raise RuntimeError("this node is stopped, so nothing was sent")
+                if _FOR_RUNNER.get():
+                    raise RuntimeError(
+                        "the module uses its node when it is imported, which each runner would repeat, so nothing was "
+                        'sent. Put that into a function, or under `if __name__ == "__main__":`'
+                    )
                 self._threads[os.getpid()] = NodeThread(_caller(self._options), self._drain_s)
             return self._threads[os.getpid()]
 
@@ -318,6 +330,16 @@ def _caller(options: NodeOptions) -> Node:
     return node
 
 
+@contextmanager
+def importing_for_runner() -> Iterator[None]:
+    """While a runner imports the application, the result of `start` waits for nothing, and refuses calls."""
+    token = _FOR_RUNNER.set(True)
+    try:
+        yield
+    finally:
+        _FOR_RUNNER.reset(token)
+
+
 def start(
     *, owns: bool | None = None, drain_s: float = 10.0, **options: Unpack[NodeOptions]
 ) -> BackgroundNode:
@@ -333,12 +355,12 @@ def start(
 
     `owns` says whether loops, jobs and singletons may run in this process. By default they may, unless the application is
     being loaded by gunicorn's master, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
-    Of forked processes, only gunicorn's workers own. Every process can make calls.
+    Of forked processes, only gunicorn's workers own. A pool's runner never owns. Every process can make calls.
     """
     require_seconds("drain_s", drain_s)
     if not isinstance(owns, bool | None):
         raise ConfigError(f"owns must be True, False or None, not {owns!r}")
-    in_job = not may_start_node()
+    in_job = not may_start_node() or RUNNER_VARIABLE in os.environ
     node = BackgroundNode(checked_options(options), drain_s, in_job=in_job)
     if in_job or owns is False:
         return node

@@ -3,7 +3,7 @@
 import logging
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -39,6 +39,8 @@ class NodeConfig:
     tls: TLS | None
     in_clear: bool  # others could read the traffic; a simulated network has no eavesdroppers
     has_directory: bool
+    store: str | LogDatabase = field(repr=False)  # an address may have a password
+    states: str | StateStore | None = field(repr=False)
     setup: StoreSetup
     counts_voters: bool  # `voters` is a number
     on_voters: bool  # the states are on the voters' disks
@@ -100,9 +102,10 @@ class NodeConfig:
         named, name = name is not None, UNNAMED if name is None else without_needless_brackets(name)
         _require_valid(data_dir, exports, weight, snapshot_after_bytes)
         has_directory = data_dir is not None or (named and runtime is not None and runtime.disk is not None)
+        chosen = _store(store, named=named)
         setup = store_setup(
             name,
-            store=_store(store, named=named),
+            store=chosen,
             role=role,
             voters=voters,
             cluster=cluster,
@@ -127,6 +130,8 @@ class NodeConfig:
             tls=secured,
             in_clear=secured is None and runtime is None,
             has_directory=has_directory,
+            store=chosen,
+            states=states,
             setup=setup,
             counts_voters=isinstance(voters, int),
             on_voters=_on_voters(states, setup),

@@ -19,6 +19,9 @@ from .topology.policy import Rule, Topology
 
 log = logging.getLogger("quorate.node")
 
+# An attribute of what makes a node for its caller: a function that returns such a node, not opened, for `quorate runner`.
+MAKES_NODE = "_quorate_makes_node"
+
 
 class NodeOptions(TypedDict, total=False):
     """The arguments of `Node`, which describes them."""

@@ -110,6 +110,25 @@ def node(options: NodeOptions) -> None:
 
 
 @app.command()
+def runner(
+    node: Annotated[
+        str,
+        typer.Argument(help="The application's node, or a function that returns it, as in app:node."),
+    ],
+    host: Annotated[
+        str | None,
+        typer.Option(
+            help="The address of this machine. The default is QUORATE_RUNNER_HOST, or else that on the route to the cluster."
+        ),
+    ] = None,
+) -> None:
+    """Run a runner of a pool. Only the pool starts it. After SIGTERM, it finishes its work."""
+    from .runner_command import main  # slow to import, and not needed by other commands
+
+    raise typer.Exit(main(node, host))
+
+
+@app.command()
 @with_options
 def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Show a node, its store and its singletons."""

@@ -1,0 +1,154 @@
+"""Implements `quorate runner`, the program of a pool's runner. It imports neither Typer nor Rich, since callers wait for its start.
+
+After SIGTERM, the runner finishes its work and exits. A second SIGTERM ends that work. The last line on stderr says why the runner
+has exited. The exit codes are those of `failures.py`, and 4 if it has lost its cluster.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import os
+import signal
+import sys
+import threading
+import traceback
+from typing import Any
+
+from quorate.background import importing_for_runner
+from quorate.core import ConfigError
+from quorate.loop import loop_factory
+from quorate.node import Node
+from quorate.node_options import MAKES_NODE
+from quorate.pools import Orders, workers
+from quorate.pools.keeper import LOST
+from quorate.pools.runner import serve
+from quorate.runner_node import HOST_VARIABLE, runner_node
+
+from .failures import DONE, FAILED, UNREACHABLE, complain, exit_code, is_expected
+from .imports import load, no_programs, search_here
+
+EXIT_S = 15.0  # for the node to close and the application's threads to end
+_TARGET_VARIABLE = "QUORATE_RUNNER_NODE"  # for the runner's children
+
+
+def main(target: str, host: str | None = None) -> int:
+    """Run a runner with the node that `module:name` leads to, and return the exit code. The process has to exit then."""
+    try:
+        return _run(target, host or os.environ.get(HOST_VARIABLE))
+    except BaseException as error:
+        if not is_expected(error):
+            raise
+        complain(error)
+        return exit_code(error)
+
+
+def _run(target: str, host: str | None) -> int:
+    orders = Orders.read(os.environ)
+    os.environ[_TARGET_VARIABLE] = target
+    search_here()
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        asyncio.set_event_loop(runner.get_loop())  # a module may keep what `get_event_loop()` returns
+        first = runner.run(workers.start_worker(work))  # it imports the application concurrently
+        stuck = _exit_after(orders.boot_s, f"importing {target} has not ended")
+        try:
+            application = application_node(target)
+        except ConfigError as error:
+            _exit_after(EXIT_S, "the application's threads have not ended")
+            if error.__cause__ is not None:
+                traceback.print_exception(error.__cause__, limit=-10)
+            raise
+        finally:
+            stuck.cancel()
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        return runner.run(_serve(application, orders, host, first))
+
+
+def work() -> None:
+    """The program of a child that runs the runner's `def` functions."""
+    workers.work(lambda: application_node(os.environ[_TARGET_VARIABLE]).exports)
+
+
+def application_node(target: str) -> Node:
+    """Import `module:name`, and return the node that it is or makes. Raises `ConfigError`."""
+    module, _, name = target.partition(":")
+    if not (module and name):
+        raise ConfigError(f"runner {target}: write it as module:name, for example app:node")
+    try:
+        with no_programs(), importing_for_runner():
+            found = load("runner", target)
+            if (node := _node_of(found)) is None and _takes_no_arguments(found):
+                node = _node_of(found := found())
+    except SystemExit as error:
+        raise ConfigError(
+            f'runner {target}: {module} exits when it is imported. Put its program under `if __name__ == "__main__":`'
+        ) from error
+    if node is None:
+        raise ConfigError(
+            f"runner {target}: this is a {type(found).__name__}, which has no node. Name a Node, the result of quorate.start() "
+            "or quorate.asgi.lifespan(), a WithNode, or a plain function without arguments that returns one of these"
+        )
+    return node
+
+
+def _node_of(found: object) -> Node | None:
+    if isinstance(found, Node):
+        return found
+    lifespan = getattr(getattr(found, "router", None), "lifespan_context", None)  # of Starlette or FastAPI
+    make = getattr(found, MAKES_NODE, None) or getattr(lifespan, MAKES_NODE, None)
+    return None if make is None else _node_of(make())
+
+
+def _takes_no_arguments(found: Any) -> bool:
+    try:
+        inspect.signature(found).bind()
+    except (TypeError, ValueError):
+        return False
+    return not inspect.iscoroutinefunction(found)
+
+
+async def _serve(application: Node, orders: Orders, host: str | None, first: workers.Worker | None) -> int:
+    drain, task = asyncio.Event(), asyncio.current_task()
+    assert task is not None
+
+    def terminate() -> None:
+        if drain.is_set():
+            _exit_after(EXIT_S, "the runner has not stopped")
+            task.cancel()
+        drain.set()
+
+    with contextlib.suppress(NotImplementedError):  # on Windows
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
+    try:
+        async with await runner_node(application, orders, host) as node:
+            sessions: list[object] = [node.store.session.id] if node.store.session.valid() else []
+            node.store.session.subscribe(lambda session, _: sessions.append(session))
+            ending = await serve(node, orders, first=first, drain=drain)
+            failure = FAILED if node.store.session.valid() else LOST if sessions else UNREACHABLE
+            _exit_after(EXIT_S, f"{ending.reason}; the runner has not stopped")
+    except asyncio.CancelledError:
+        if not drain.is_set():
+            raise  # Ctrl-C
+        _say(f"the runner {orders.id} exits: a second SIGTERM has ended its work")
+        return FAILED
+    _say(f"the runner {orders.id} exits: {ending.reason}")
+    return failure if ending.failed else DONE
+
+
+def _exit_after(limit_s: float, what: str) -> threading.Timer:
+    """End the process unless it ends by itself, or the timer is cancelled. Nobody else may be left to stop this runner."""
+
+    def end() -> None:
+        try:
+            _say(f"{what} within {limit_s:g} s")
+        finally:
+            os._exit(FAILED)
+
+    timer = threading.Timer(limit_s, end)
+    timer.daemon = True
+    timer.start()
+    return timer
+
+
+def _say(text: str) -> None:
+    print(f"quorate: {text}", file=sys.stderr, flush=True)

@@ -1,0 +1,94 @@
+"""Makes the node of a pool's runner from the node of the application, which is never opened.
+
+The runner has the application's code, credentials and store, and nothing that only one process can have: no data directory, fixed
+port, applications or watchdog.
+"""
+
+from typing import cast
+
+from quorate.consensus.engines.etcd.address import EtcdAddress
+from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.core import ConfigError, LinkError, NodeName
+from quorate.core.runtime.routes import source_towards
+from quorate.core.values.address import parse_seed
+
+from .node import Node
+from .node_config import NodeConfig
+from .node_options import NodeOptions
+from .pools import Orders
+
+HOST_VARIABLE = "QUORATE_RUNNER_HOST"
+_EVERYWHERE = ("0.0.0.0", "::")
+
+
+async def runner_node(application: Node, orders: Orders, host: str | None = None) -> Node:
+    """Return the runner's node, not opened. `host` is its address, by default that on the route to the cluster.
+
+    Raises `ConfigError`, and `LinkError` if there is no such route.
+    """
+    settings = application._settings
+    setup, topology, ordered = settings.setup, settings.topology, orders.node_options()
+    if not setup.shared:
+        raise ConfigError(
+            "the application's node keeps its store in memory, so no runner can join it. Give it a database, such as "
+            'store="sqlite://quorate.db", or a data directory'
+        )
+    own = [settings.name] if setup.keeps_log else []
+    cluster = [] if setup.external else [*dict.fromkeys([*orders.cluster, *settings.contacts, *own])]
+    host = (host or await _own_host(settings, cluster)).strip("[]")
+    listen_host = settings.links.listen_host
+    options: NodeOptions = {
+        "cookie": settings.cookie,
+        "tls": settings.tls,
+        "store": settings.store,
+        "states": settings.states,
+        "discovery": settings.discovery,
+        "exports": [application.exports],
+        "zone": settings.labels.zone,
+        "version": settings.labels.version,
+        "topology": topology if topology.listed and topology.listens else "on-demand",
+        "listen_host": listen_host if listen_host in _EVERYWHERE else host,
+        "timing": settings.timing,
+        "links": settings.links,
+        "processes": application._config,
+        "snapshot_after_bytes": settings.snapshot_after_bytes,
+        "tune_gc": application._tune_gc,
+        "join_only": True,
+    }
+    options.update(cast(NodeOptions, ordered))
+    options.update({"cluster": cluster, "tags": {**dict(settings.labels.tags), **ordered["tags"]}})
+    return Node(_name(settings, orders.id, host), **options)
+
+
+async def _own_host(settings: NodeConfig, cluster: list[str]) -> str:
+    setup, listen_host = settings.setup, settings.links.listen_host
+    if not settings.named and listen_host and listen_host not in _EVERYWHERE:
+        return listen_host  # as for any node without a name
+    cure = f"If the cluster can reach this machine, give its address with --host or {HOST_VARIABLE}"
+    if setup.database is not None:
+        try:
+            return await setup.database.own_host()
+        except DatabaseProblem as error:
+            raise LinkError(f"the runner cannot find its own address: {error}. {cure}") from error
+    targets = setup.engine.members if isinstance(setup.engine, EtcdAddress) else cluster
+    for target in targets:
+        if found := await source_towards(parse_seed(target)[0].host):
+            return found
+    raise LinkError(f"the runner has no route to {', '.join(targets) or 'its cluster'}. {cure}")
+
+
+def _name(settings: NodeConfig, id: str, host: str) -> str:
+    """The runner's id, unless the certificate allows only the application's name. Then the port tells them apart."""
+    app = NodeName.parse(settings.name, own=True).app
+    names = [str(NodeName(one, host, 0)) for one in (id, app if settings.named else f"{app}-{id[-40:]}")]
+    for name in names:
+        try:
+            if settings.tls is not None:
+                settings.tls.use_for(name)
+        except ConfigError:
+            continue
+        return name
+    raise ConfigError(
+        f"the certificate allows neither {names[0].removesuffix(':0')} nor {names[1].removesuffix(':0')} on a free port. "
+        f"Give runners one with the URI quorate://{id.rpartition('-')[0]}-*@* among its subject alternative names"
+    )
