@@ -177,7 +177,7 @@ class PoolRef:
     async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
         turn, position = Turn(), 0
         while True:
-            slot = await self._take(turn)
+            slot, began = await self._take(turn), position
             runner: Ref[Runner] = Ref(self._kernel, slot.runner, None)
             try:
                 async with runner.stream(Runner.items, slot.ticket, name, position, *args, **kwargs) as items:
@@ -190,7 +190,7 @@ class PoolRef:
                         self._slots.release(slot.ticket)
                         return
             except (NodeDown, NoProcess, CalleeExited) as error:
-                self._broken(fn, name, slot, turn, error)
+                self._broken(fn, name, slot, turn, error if position == began else NodeDown(str(error)))
             except QuorateError:
                 self._slots.release(slot.ticket)
                 raise

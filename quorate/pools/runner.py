@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Se
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from quorate.consensus import Get, Put, Store, StoreError, absent
+from quorate.consensus import Get, Put, SessionLost, Store, StoreError, absent
 from quorate.core import (
     CalleeExited,
     CallerError,
@@ -156,6 +156,8 @@ class _Life:
                 )
             self.workers.warm()
             await self._member.ready(timeout_s=boot_s)
+            if not self._session.valid():  # without a session, its key would stay for ever
+                raise SessionLost("it has lost its first session")
             self._id = self._session.id
             cell = start(node.kernel, Runner, (self, pool), {}, self.may_work, self._lasts_s)
             assert isinstance(cell.server, Runner)
@@ -256,7 +258,7 @@ class Runner(GenServer):
         """Reply with the slots, the tickets in use, those that have ended, and whether it drains: now if `first`, else at a change."""
         if fence < self._fence:
             raise CallerError(RuntimeError("the pool has a later manager"))
-        if first:
+        if first or self._manager is None:
             if self._manager is not None:
                 self.process.demonitor(self._manager)
             self._fence, self._manager, self._changed = fence, self.process.monitor(manager), True
@@ -357,6 +359,7 @@ class Runner(GenServer):
             return
         work = self._begin(ticket, None, None)  # a stream ends with its reader anyway
         work.reported = True
+        self._report()
         try:
             items: AsyncGenerator[Any, None] = (
                 self._life.workers.stream(fn, args, kwargs) if blocks(fn) else fn(*args, **kwargs)
@@ -365,7 +368,10 @@ class Runner(GenServer):
                 async for item in items:
                     if (skip := skip - 1) < 0:
                         yield DONE, item
-        except (Exception, Exit, SystemExit) as error:  # noqa: BLE001 -- raised in the caller
+        except (Exception, Exit, SystemExit, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and (task is None or task.cancelling()):
+                raise
             if not blocks(fn) or type(error) not in _OF_WORKERS:
                 raise CallerError(RemoteError(*exception_parts(error))) from None
             yield _OF_WORKERS[type(error)], str(error)

@@ -122,8 +122,13 @@ class Slots:
             ticket = f"{self._node.name}/{self._node.creation}/{self._tickets}"
             try:
                 answer = await self._ask(ticket, pool.wait_s - left_s, left_s)
-            except (PoolError, DoesNotStart):
+            except PoolError:
                 raise
+            except DoesNotStart as error:
+                self._answers = False
+                raise PoolError(
+                    f"the pool {pool.name!r} has no manager, so nothing happened: {error}"
+                ) from None
             except (CallError, StoreError) as error:
                 self._answers, answer = False, ["again"]
                 self.release(ticket)

@@ -52,6 +52,11 @@ async def ticks(limit):
         events.append(("ended", "ticks"))
 
 
+async def cancels_itself():
+    yield 1
+    raise asyncio.CancelledError
+
+
 async def not_exported():
     pass
 
@@ -64,7 +69,7 @@ class Echo(quorate.GenServer):
         raise quorate.Exit()
 
 
-EXPORTS = [double, count, nap, nap_again, ticks, Echo]
+EXPORTS = [double, count, nap, nap_again, ticks, cancels_itself, Echo]
 
 
 class Scene:
@@ -155,6 +160,8 @@ async def test_calls_in_sequence_use_one_runner_and_functions_of_all_kinds_work(
             async for number in pool.stream(count, 3):
                 numbers.append(number)  # noqa: PERF401 -- the stream raises
         assert numbers == [0, 1, 2]
+        with pytest.raises(quorate.RemoteError, match="CancelledError"):
+            assert [one async for one in pool.stream(cancels_itself)]
 
     await s.on(work)
     assert len(s.runners.launches) == 1
@@ -330,6 +337,37 @@ async def test_a_runner_that_is_told_to_stop_finishes_its_work(s):
     assert len(s.runners.launches) == 2
 
 
+@long
+@scene(max=1)
+async def test_a_long_stream_keeps_its_slot(s):
+    async def read(pool):
+        return [(await pool.status()).runners async for _ in pool.stream(ticks, 8)]
+
+    assert [(one.stage, one.busy) for (one,) in await s.on(read)] == [("ready", 1)] * 8
+
+
+@long
+@scene(voters=3, max=1)
+async def test_a_manager_that_is_drained_hands_over_without_waiting_for_its_callers(s):
+    calls = [s.run(nap, 0, 6), s.run(nap, 1, 6)]
+    await s.until(lambda: events)
+    began = s.sim.now
+    await s.sim.stop(await s.manager())
+    assert s.sim.now - began < 3
+    assert await asyncio.gather(*calls) == [0, 1]
+    assert len(s.runners.launches) == 1
+
+
+@long
+@scene()
+async def test_a_caller_that_may_not_link_with_runners_is_told_so(s):
+    await s.restart(
+        s.name("caller"), weight=0, topology=lambda here, there: "quorate-runner" not in there.roles
+    )
+    with pytest.raises(quorate.PoolError, match="must allow links with the role"):
+        await s.run(nap, 1)
+
+
 @scene()
 async def test_first_mistakes_name_their_cure(s):
     async def work(pool):
@@ -356,6 +394,7 @@ async def test_first_mistakes_name_their_cure(s):
 @scene()
 async def test_a_pool_that_no_node_can_manage_says_so(s):
     await s.restart(s.sim.names[0], exports=[])
+    await s.sim.run_for(10)
     with pytest.raises(quorate.PoolError, match="no running node with a weight"):
         await s.run(nap, 1)
 
