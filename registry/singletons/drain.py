@@ -136,8 +136,8 @@ def _is_needed(site: Site) -> bool:
 
 def _guests(site: Site) -> set[str]:
     """The nodes without a vote that can run singletons. They may have no disk, so they count before they begin to drain."""
-    voters = site.store.status().voters
-    return {node for node, member in site.directory.members.items() if member.exports and node not in voters}
+    voters, members = site.store.status().voters, site.directory.members
+    return {node for node, one in members.items() if one.exports and one.weight > 0 and node not in voters}
 
 
 def _other_owners(site: Site) -> set[str]:
