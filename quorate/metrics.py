@@ -7,7 +7,7 @@
 
 The values are read when they are scraped, so they cost nothing in between. Each has the node's name in the label `node`.
 For a web server with several workers, and for prometheus_client's multiprocess mode, see `quorate.shared_metrics`.
-The work of a scrape on the event loop grows with the number of links, but not with that of names or singletons.
+The work of a scrape on the event loop grows with the number of links and runners, but not with that of names or singletons.
 """
 
 import asyncio
@@ -33,6 +33,8 @@ from quorate.registry.records.statuses import PAUSED
 from .monitoring.checks import ANSWER_S, call_on_loop
 from .monitoring.job_census import JobCensus, JobCounts
 from .node import Node
+from .operations.pools import STAGES, boots_fail, is_runner
+from .pools.status import PoolStatus
 
 log = logging.getLogger("quorate.node")
 
@@ -102,6 +104,19 @@ PER_JOB = {  # of the first jobs that are late or have failed, and the first oth
     "job_failed": "1 if the last run of a job has not succeeded, unless it is paused.",
     "job_duration_seconds": "How long the last run of a job has taken.",
 }
+PER_POOL = {  # only the node of a pool's manager reports these
+    "pool_runners": "The number of runners of a pool in a stage.",
+    "pool_min_runners": "The number of runners that a pool keeps.",
+    "pool_max_runners": "The number of runners that a pool may have.",
+    "pool_busy_slots": "The number of slots of a pool that are in use.",
+    "pool_waiting_callers": "The number of callers that wait for a slot of a pool.",
+    "pool_failing": "1 if the last runner that a pool has started did not boot, and that was recently.",
+}
+POOL_COUNTERS = {
+    "pool_failed_boots": "Runners that did not boot, since the pool's manager began on the node."
+}
+_COUNTERS = COUNTERS | POOL_COUNTERS
+_GAUGES = GAUGES | PER_SINGLETON | PER_JOB | PER_POOL
 
 
 class _Sample(NamedTuple):
@@ -138,7 +153,7 @@ class NodeCollector(Collector):
 
     def describe(self) -> list[Metric]:
         """Return all metrics, without values. A registry refuses a second collector with the same ones."""
-        return [_family(name) for name in (*GAUGES, *COUNTERS, *PER_SINGLETON, *PER_JOB)]
+        return [_family(name) for name in (*_GAUGES, *_COUNTERS)]
 
     def collect(self) -> list[Metric]:
         """Return the metrics that have a value now."""
@@ -148,7 +163,9 @@ class NodeCollector(Collector):
                 continue
             family = families.get(name) or families.setdefault(name, _family(name))
             family.add_sample(
-                family.name + "_total" * (name in COUNTERS), {"node": self._node.name, **labels}, float(value)
+                family.name + "_total" * (name in _COUNTERS),
+                {"node": self._node.name, **labels},
+                float(value),
             )
         return list(families.values())
 
@@ -243,6 +260,8 @@ def _samples(node: Node) -> Iterator[_Sample]:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
+    for pool in node.managed_pools():
+        yield from _pool_samples(pool)
     yield from _link_samples(node)
 
 
@@ -259,8 +278,25 @@ def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
         yield _Sample("job_duration_seconds", job.last_duration_s, labels)
 
 
+def _pool_samples(pool: PoolStatus) -> Iterator[_Sample]:
+    labels = {"pool": pool.name}
+    for stage in STAGES:
+        yield _Sample(
+            "pool_runners", sum(one.stage == stage for one in pool.runners), labels | {"stage": stage}
+        )
+    yield _Sample("pool_min_runners", pool.min, labels)
+    yield _Sample("pool_max_runners", pool.max, labels)
+    yield _Sample("pool_busy_slots", sum(one.busy for one in pool.runners), labels)
+    yield _Sample("pool_waiting_callers", pool.waiting, labels)
+    yield _Sample("pool_failing", boots_fail(pool), labels)
+    yield _Sample("pool_failed_boots", pool.failed_boots, labels)
+
+
 def _link_samples(node: Node) -> Iterator[_Sample]:
+    members = node.singletons.survey.directory.members
     for peer, link in node.link_stats().items():
+        if is_runner(members.get(peer)):  # each has a new name, so their series would pile up
+            continue
         yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
         for lane, stats in (("control", link.control), ("signals", link.signals)):
             labels = {"peer": peer, "lane": lane}
@@ -301,6 +337,6 @@ def _singleton_samples(node: Node, names: list[bytes]) -> list[_Sample]:
 
 
 def _family(name: str) -> Metric:
-    if name in COUNTERS:
-        return CounterMetricFamily(f"quorate_{name}", COUNTERS[name])
-    return GaugeMetricFamily(f"quorate_{name}", GAUGES.get(name) or PER_JOB.get(name) or PER_SINGLETON[name])
+    if name in _COUNTERS:
+        return CounterMetricFamily(f"quorate_{name}", _COUNTERS[name])
+    return GaugeMetricFamily(f"quorate_{name}", _GAUGES[name])

@@ -3,6 +3,6 @@
 peers.py ──> cluster.py ──> overview.py ──> web.py, updates.py ──> static/     `quorate ui`, `quorate.asgi.dashboard`
 (asks nodes) (who is well)  (the document)  terminal.py                        `quorate top`
 
-`jobs.py` and `entities.py` build the parts of the document with these names, and `alarms.py` decides which figures are red.
+`jobs.py`, `entities.py` and `pools.py` build the parts of the document with these names, and `alarms.py` decides which figures are red.
 The nodes' side is `quorate/operations/reports.py`. Nothing is asked while nobody looks.
 """

@@ -34,15 +34,26 @@ Pulse = Mapping[str, Any]
 
 
 def best_informed(pulses: Iterable[Pulse]) -> Pulse:
-    """The node with the oldest live session, because it has seen the most. Without any, that with the latest copy of the store."""
-    return min(pulses, key=lambda one: (not one["session"], one["session"] or -one["revision"], one["node"]))
+    """The node with the oldest live session, because it has seen the most. Without any, that with the latest copy of the store.
+
+    If there are pools, a node that knows of them comes first. One of an earlier version takes their runners for nodes.
+    """
+    return min(
+        pulses,
+        key=lambda one: (
+            not one["session"],
+            not one.get("pools"),
+            one["session"] or -one["revision"],
+            one["node"],
+        ),
+    )
 
 
 @dataclass(frozen=True)
 class Cluster:
     """`pulses` are those of the nodes that answer, and `problems` say why others do not. `facts` are those of `source`.
 
-    `jobs` is the census of the jobs, and `entities` are the counts by class, where these are known.
+    `jobs` and `pools` are the census of each, and `entities` are the counts by class, where these are known.
     """
 
     source: Pulse
@@ -52,6 +63,7 @@ class Cluster:
     now: float
     jobs: Mapping[str, Any] | None = None
     entities: Sequence[Mapping[str, Any]] | None = None
+    pools: Mapping[str, Any] | None = None
 
     @property
     def in_database(self) -> bool:
@@ -169,7 +181,8 @@ class Cluster:
                 "level": CRITICAL,
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
-        parts = [self._majority(), self._singletons(), *self._jobs(), *self._troubles(utc_offset_s)]
+        parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools()]
+        parts += self._troubles(utc_offset_s)
         of_nodes = [(node, self.row(node)) for node in self.nodes]
         of_view = [(row["name"] or row["class"], row) for row in rows]
         parts += [(text, False) for text in phrases([*of_nodes, *of_view], self.listed)]
@@ -254,6 +267,15 @@ class Cluster:
         ]
         paused = [f"{census['paused']:,} paused"] * bool(census["paused"])
         yield ", ".join([counted(census["jobs"], "job"), *troubles, *paused]), not troubles
+
+    def _pools(self) -> Iterable[tuple[str, bool]]:
+        if not (census := self.pools) or not census["pools"]:
+            return
+        facts = [counted(census["pools"], "pool"), counted(census["runners"], "runner")]
+        facts += [f"{counted(census['waiting'], 'caller')} waiting"] * bool(census["waiting"])
+        words = {"failing": "the runners of {} do not boot", "unknown": "no answer from the manager of {}"}
+        troubles = [text.format(self.listed(census[state])) for state, text in words.items() if census[state]]
+        yield ", ".join([*facts, *troubles]), not troubles
 
     def _troubles(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
         by_state: dict[str, list[str]] = {}

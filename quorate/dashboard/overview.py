@@ -20,6 +20,7 @@ from .jobs import ACTIONS, find_job, read_jobs
 from .names import Names
 from .node_names import node_called
 from .peers import FRESH_S, Peer, Peers
+from .pools import read_pools
 from .query import Query
 
 ASKED_LIMIT = 25  # nodes that every view asks, the voters first
@@ -74,17 +75,21 @@ class Overview:
                 "status": {"level": CRITICAL, "text": text},
                 "source": None,
                 "nodes": {},
+                "pools": 0,
                 "data": None,
             }
         entities = self._entities(cluster)
-        jobs, counts = await asyncio.gather(
-            read_jobs(self._peer(_searcher(cluster)), query, self._names), entities.counts()
+        pool_count = cluster.source.get("pools", 0)
+        jobs, pools, counts = await asyncio.gather(
+            read_jobs(self._peer(_searcher(cluster)), query, self._names),
+            read_pools(self._peer(cluster.source["node"]) if pool_count else None, query, self._names),
+            entities.counts(),
         )
-        cluster = replace(cluster, jobs=jobs["census"], entities=counts["classes"])
-        data: Document | None = jobs
+        cluster = replace(cluster, jobs=jobs["census"], pools=pools["census"], entities=counts["classes"])
+        data: Document | None = {"jobs": jobs, "pools": pools}.get(query.view)
         if query.view == "entities":
             data = await entities.view(counts, query)
-        elif query.view != "jobs":
+        elif data is None:
             data = await getattr(self, f"_view_{query.view}")(cluster, query)
         if data and query.view == "singletons" and query.filter and counts["classes"]:
             data["entities"] = await entities.search(counts, Query(filter=query.filter, limit=MATCHES))
@@ -93,6 +98,7 @@ class Overview:
             "status": cluster.status(query.utc_offset_s, measured),
             "source": THE_STORE if cluster.source["node"] == self._observer else cluster.source["node"],
             "nodes": cluster.short_names,
+            "pools": pool_count,
             "data": data,
         }
 
@@ -224,7 +230,7 @@ class Overview:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
-        return counts | {"nodes": nodes, "events": events}
+        return counts | {"pools": cluster.pools, "nodes": nodes, "events": events}
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
         args = query.filter, query.order, query.offset, query.limit, not self._names.hidden

@@ -16,7 +16,9 @@ VIEWS = {
     "ring": "Ring",
     "store": "Store",
     "drain": "Before you drain",
+    "pools": "Pools",
 }
+KEYS = {view: str(number % 10) for number, view in enumerate(VIEWS, 1)}
 ORDERS = {
     "singletons": ("changed", "name", "state"),
     "jobs": ("state", "next", "name"),

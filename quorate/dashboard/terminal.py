@@ -14,8 +14,9 @@ from .overview import Document
 from .query import Query
 
 BAR = 30  # columns
+ERROR_LINES = 8  # of a pool's error, below the table of all pools
 _STYLES = {
-    "green": ("ok", "running", "scheduled", "yes"),
+    "green": ("ok", "running", "scheduled", "ready", "yes"),
     "yellow": ("warning", "moving", "starting", "waiting", "unknown", "retrying", "closed"),
     "red": ("critical", "failing", "failed", "late", "silent"),
 }
@@ -137,6 +138,65 @@ class Drawing:
             "error": one["last_error"],
         }
         return _facts({name: str(value).splitlines() for name, value in facts.items() if value})
+
+    def _pools(self, data: Row) -> Iterable[RenderableType]:
+        if data["problem"]:
+            yield text(f"The pools cannot be read now: {data['problem']}", "yellow")
+        if data["census"] is None:
+            return
+        if self._query.open:
+            yield from (
+                self._pool(data["open"]) if data["open"] else [Text("This pool does not exist any more.")]
+            )
+            return
+        if not data["total"]:
+            yield Text("There are no pools.", "dim")
+            return
+        yield self._pool_table(data["rows"], self._cursor)
+        if data["total"] > len(data["rows"]):
+            yield text(_range(data), "dim")
+        for row in data["rows"]:
+            lines = row["last_error"].splitlines()
+            if len(lines) > ERROR_LINES:  # the reason, and the end of the output
+                lines = [lines[0], "...", *lines[2 - ERROR_LINES :]]
+            if row["groups"] or lines:
+                yield text("")
+                yield text(row["name"], "bold")
+                yield _facts({"runners": _groups(row), "error": lines})
+
+    def _pool(self, one: Row) -> Iterable[RenderableType]:
+        yield self._pool_table([one])
+        yield text("")
+        yield _facts({"runners": _groups(one), "error": one["last_error"].splitlines()})
+        if one["runners"]:
+            yield text("")
+            yield self._table(
+                one["runners"],
+                ("*runner", lambda row: row["id"]),
+                ("*node", lambda row: row["node"]),
+                ("*version", lambda row: row["version"] or None),
+                ("stage", lambda row: _word(row["stage"])),
+                (">busy", lambda row: f"{row['busy']}/{one['max_concurrency']}"),
+            )
+            if more := one["count"] - len(one["runners"]):
+                yield text(f"and {more:,} more", "dim")
+
+    def _pool_table(self, rows: Sequence[Row], cursor: int | None = None) -> Table:
+        def known(form: str) -> Callable[[Row], object]:
+            return lambda row: row["manager"] and form.format_map(row)
+
+        return self._table(
+            rows,
+            ("*pool", lambda row: row["name"]),
+            ("state", lambda row: _word(row["state"])),
+            (">runners", known("{count}")),
+            (">min-max", known("{min}-{max}")),
+            (">busy", known("{busy}/{slots}")),
+            (">waiting", known("{waiting}")),
+            (">failed boots", known("{failed_boots}")),
+            ("*manager", lambda row: self._node(row["manager"])),
+            cursor=cursor,
+        )
 
     def _entities(self, data: Row) -> Iterable[RenderableType]:
         if self._query.open:
@@ -385,6 +445,13 @@ def _facts(facts: Mapping[str, Sequence[str]]) -> Table:
         if lines:
             grid.add_row(name, Group(*map(text, lines)))
     return grid
+
+
+def _groups(pool: Row) -> list[str]:
+    return [
+        f"{one['count']:,} {one['stage']}" + f", version {one['version']}" * bool(one["version"])
+        for one in pool["groups"]
+    ]
 
 
 def _word(word: str) -> Text:

@@ -16,7 +16,7 @@ from rich.text import Text
 from quorate.core import timeout
 
 from .overview import Document, Overview
-from .query import ORDERS, VIEWS, Query
+from .query import KEYS, ORDERS, VIEWS, Query
 from .terminal import Drawing, status, text
 
 T = TypeVar("T")
@@ -34,6 +34,7 @@ _HELP = {
     "processes": "j k rows  enter open  n node  s order",
     "ring": "n node that leaves",
     "drain": "n node",
+    "pools": "j k rows  enter open  < > pages",
 }
 
 
@@ -66,10 +67,8 @@ class Screen:
             self.ended = True
         elif key in (" ", "p"):
             self.paused = not self.paused
-        elif key in map(str, range(1, len(VIEWS) + 1)):
-            self._show(
-                view=list(VIEWS)[int(key) - 1], filter="", order="", offset=0, open="", node="", after=""
-            )
+        elif view := next((view for view in VIEWS if KEYS[view] == key), None):
+            self._show(view=view, filter="", order="", offset=0, open="", node="", after="")
         elif key in ("j", "k"):
             self.cursor = max(0, min(len(rows) - 1, self.cursor + (1 if key == "j" else -1)))
         elif key in ("<", ">") and "offset" in data:
@@ -77,7 +76,7 @@ class Screen:
             self._show(offset=offset if offset < data["total"] else query.offset)
         elif key in ("<", ">") and "next" in data:
             self._show(after=(data["next"] or query.after) if key == ">" else "")
-        elif key in _ENTER and query.view in (*ORDERS, "entities") and self.cursor < len(rows):
+        elif key in _ENTER and query.view in (*ORDERS, "entities", "pools") and self.cursor < len(rows):
             self._show(open=str(rows[self.cursor]["id"]), node=data.get("node", ""))
         elif key == _ESCAPE:
             self._show(open="")
@@ -91,8 +90,9 @@ class Screen:
 
     def __rich__(self) -> RenderableType:
         tabs = Text(" ").join(
-            Text(f"{number} {view}", "reverse" if view == self.query.view else "")
-            for number, view in enumerate(VIEWS, 1)
+            Text(f"{KEYS[view]} {view}", "reverse" if view == self.query.view else "")
+            for view in VIEWS
+            if view != "pools" or self._shows_pools()
         )
         keys = "esc back" if self.query.open else _HELP.get(self.query.view, "")
         pause = "PAUSED, space continues" if self.paused else "space pause"
@@ -105,7 +105,11 @@ class Screen:
     def room(self, height: int) -> int:
         """How many rows fit into a terminal with so many lines."""
         classes = self._data().get("classes") or ()
-        return max(1, min(200, height - FRAME_LINES - (len(classes) + 2) * bool(classes)))
+        frame = FRAME_LINES + self._shows_pools()  # with their tab, the tabs may take two lines
+        return max(1, min(200, height - frame - (len(classes) + 2) * bool(classes)))
+
+    def _shows_pools(self) -> bool:
+        return self.query.view == "pools" or bool(self.document and self.document["pools"])
 
     def _data(self) -> dict[str, Any]:
         current = self.document is not None and self.document["view"] == self.query.view

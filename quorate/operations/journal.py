@@ -12,6 +12,8 @@ from quorate.registry.records.members import Member
 from quorate.registry.records.timeline import Change, Reason
 from quorate.registry.survey import Survey, shown
 
+from .pools import is_runner
+
 EVENTS_LIMIT = 50
 NODES_LIMIT = 100  # lost nodes, and lost links, that are remembered
 EXAMPLES = 3  # names in an event
@@ -130,6 +132,10 @@ class Journal:
         return burst
 
     def _member_changed(self, node: str, before: Member | None, now: Member | None) -> None:
+        if is_runner(before):
+            before = None
+        if is_runner(now):
+            now = None
         if before is not None and (now is None or now.session != before.session):
             event = (
                 self._add("left", node, "it was drained")

@@ -19,11 +19,13 @@ from quorate.core.processes.proxy import Proxy
 from quorate.core.values.packing import unpack
 from quorate.monitoring.health import Health
 from quorate.monitoring.vitals import Vitals
+from quorate.pools.status import PoolStatus
 from quorate.registry import Jobs, Singletons
 from quorate.registry.records.keys import decode_name
 
 from .inspection import find
 from .journal import Journal
+from .pools import count_pools, is_runner, plain_pool
 from .processes import Processes
 from .searches import EntitySearch, search_jobs
 
@@ -48,6 +50,8 @@ class Reporting(Protocol):
     def health(self) -> Health: ...
 
     def vitals(self) -> Vitals: ...
+
+    async def pools(self) -> list[PoolStatus]: ...
 
 
 class Reports:
@@ -76,6 +80,7 @@ class Reports:
             "processes": processes.top,
             "process": processes.one,
             "jobs": self._some_jobs,
+            "pools": self._pools,
             "entity_counts": entities.counts,
             "entity_keys": entities.keys,
             "entity": entities.one,
@@ -111,6 +116,7 @@ class Reports:
             "session_left_s": left_s,
             "voters": status.voters,
             "searches": True,  # earlier versions know neither jobs nor entities
+            "pools": count_pools(self._survey.directory.members.values()),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
@@ -130,7 +136,7 @@ class Reports:
         return found
 
     async def _cluster(self) -> dict[str, Any]:
-        """The members, the counts of singletons, and the last events."""
+        """The members other than runners, the counts of singletons, and the last events."""
         census = await self._survey.census()
         members = {
             one.node: {
@@ -142,6 +148,7 @@ class Reports:
                 "zone": one.labels.zone,
             }
             for one in self._survey.directory.members.values()
+            if not is_runner(one)
         }
         events = [event.described() for event in reversed(self._journal.events)]
         return {"census": census, "members": members, "events": events, "lost": self._journal.lost}
@@ -153,6 +160,10 @@ class Reports:
         self, text: str, order: str, offset: int, limit: int, names: bool, open: bytes
     ) -> object:
         return await search_jobs(self._jobs, text, order, max(0, offset), min(limit, ROWS_LIMIT), names, open)
+
+    async def _pools(self, open: bytes) -> object:
+        """All pools. The runners are listed only for the one whose name is `open`."""
+        return [plain_pool(one, with_runners=one.name.encode() == open) for one in await self._parts.pools()]
 
     def _running(self, names: list[bytes]) -> object:
         """`Survey.running` for each name, and the clock that its times are of."""

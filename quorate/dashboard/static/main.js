@@ -10,7 +10,7 @@ import { VIEWS } from "./views.js";
 
 const THEME = "quorate-theme";
 const TYPING_MS = 150;
-const KEYS = "1–9 views · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
+const KEYS = "views · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
 
 const $ = (selector) => document.querySelector(selector);
 const page = { place: { view: "now" }, settings: null, doc: null };
@@ -72,7 +72,8 @@ function draw() {
 function drawFrame() {
   const { doc, place, settings } = page;
   const tab = ([view, { title }]) => h("a", { href: href({ view }), "aria-current": view === place.view && "page" }, title);
-  update($("nav"), Object.entries(VIEWS).map(tab));
+  const withPools = doc?.pools > 0 || place.view === "pools";
+  update($("nav"), Object.entries(VIEWS).filter(([view]) => view !== "pools" || withPools).map(tab));
   update(
     $("#tools"),
     settings?.label && h("span.label", settings.label),
@@ -86,7 +87,7 @@ function drawFrame() {
   $("main").className = problem || !doc?.data || doc.view !== place.view ? "stale" : "";
   const from = doc?.source && (doc.source === "store" ? "Read from the store" : `Reported by node ${short(page, doc.source)}`);
   const source = from && `${from} at ${time(doc.at)}${settings.actions ? "" : " · read-only"}`;
-  update($("footer"), h("span", source), h("span.keys", KEYS));
+  update($("footer"), h("span", source), h("span.keys", `${withPools ? 0 : 1}–9 ${KEYS}`));
   const mark = !stale && doc && doc.status.level !== "ok" ? "⚠ " : "";
   document.title = `${mark}${VIEWS[place.view].title} · ${settings?.label || "Quorate"}`;
 }
@@ -122,7 +123,7 @@ function nextOrder() {
 }
 
 const SHORTCUTS = {
-  ...Object.fromEntries(Object.keys(VIEWS).map((view, index) => [index + 1, () => (location.hash = href({ view }))])),
+  ...Object.fromEntries(Object.keys(VIEWS).map((view, index) => [(index + 1) % 10, () => (location.hash = href({ view }))])),
   "/": () => $("input[name=filter]")?.focus(),
   j: () => focusRow(1),
   k: () => focusRow(-1),

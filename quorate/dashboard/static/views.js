@@ -9,6 +9,7 @@ import {
   ROWS, action, badge, card, colourOf, facts, figure, heading, href, levelOf, link, measured, nodeBadge, nodeChoice, nodeName, note,
   orders, pager, panel, search, short, table,
 } from "./parts.js";
+import { pools } from "./pools.js";
 
 export const VIEWS = {
   now: { title: "Now", question: "Is it broken, and since when?", draw: now },
@@ -20,9 +21,10 @@ export const VIEWS = {
   ring: { title: "Ring", question: "Is the load even, and what would move?", draw: ring },
   store: { title: "Store", question: "Can it write, and is there room?", draw: store },
   drain: { title: "Before you drain", question: "What would happen without this node?", draw: drain },
+  pools: { title: "Pools", question: "Are there enough runners, and do they boot?", draw: pools },
 };
 
-function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
+function now(page, { census, nodes, events, jobs: ofJobs, pools: ofPools, entities: classes }) {
   const count = (state, label, level) => {
     const [all, partitions] = [census.states[state], census.partition_states?.[state] ?? 0];
     const shown =
@@ -51,6 +53,7 @@ function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
     );
   const sum = (field) => classes.reduce((all, one) => all + one[field], 0);
   const troubles = ["failed", "late"].filter((trouble) => ofJobs?.[trouble]).map((trouble) => `${number(ofJobs[trouble])} ${trouble}`);
+  const failing = ofPools?.failing.length;
   const least = classes?.some((one) => one.missing.length) ? "≥ " : "";
   return [
     heading(page),
@@ -62,6 +65,7 @@ function now(page, { census, nodes, events, jobs: ofJobs, entities: classes }) {
       count("failing", "failing", "critical"),
       count("paused", "paused", ""),
       ofJobs?.jobs > 0 && h("a", { href: "#jobs" }, figure("jobs", number(ofJobs.jobs), troubles.length ? "critical" : "", troubles.join(", "))),
+      ofPools?.pools > 0 && h("a", { href: "#pools" }, figure("runners", number(ofPools.runners), failing ? "critical" : "", failing ? `${counted(failing, "pool")} failing` : `in ${counted(ofPools.pools, "pool")}`)),
       classes?.length > 0 && h("a", { href: "#entities" }, figure("entities", least + number(sum("count")), "", `${least}${number(sum("running"))} running`)),
     ),
     h(

@@ -19,7 +19,7 @@ from playwright.async_api import Page, ViewportSize, async_playwright, expect
 from quorate import Node
 from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
-from quorate.dashboard.query import VIEWS
+from quorate.dashboard.query import KEYS, VIEWS
 from quorate.dashboard.shop import CARTS, COURIERS, Shop
 from quorate.demo.workload import Demo
 from quorate.jepsen_like.real.cluster import RealCluster
@@ -83,7 +83,7 @@ class Tab:
         await self.page.set_viewport_size(VIEWPORT)
 
     async def view(self, view: str) -> None:
-        await self.page.keyboard.press(str(list(VIEWS).index(view) + 1))
+        await self.page.keyboard.press(KEYS[view])
         await expect(self.page.locator(f"#view-{view}")).to_be_visible()
 
     async def picture(self, name: str) -> None:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from rich.console import Console
 
-from quorate.dashboard.query import VIEWS, Query
+from quorate.dashboard.query import KEYS, Query
 from quorate.dashboard.terminal import Drawing
 from quorate.dashboard.top import Screen
 from quorate.jepsen_like import Simulation
@@ -51,9 +51,11 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
         "ring": "If a node joins:",
         "store": "behind fsync log snapshot free disk",
         "drain": "Do not drain a",
+        "pools": "There are no pools.",
     }
-    for number, view in enumerate(VIEWS, 1):
-        shown = await terminal.shows(str(number))
+    for view, key in KEYS.items():
+        shown = await terminal.shows(key)
+        assert ("pool" in shown) == (view == "pools")
         assert "2 of 3 voters" in shown and expected[view] in " ".join(shown.split()) and "\x1b" not in shown
     shown = await terminal.shows("2/long\n")
     assert "a long" in shown and "restarts" in shown and "running" in shown

@@ -10,14 +10,21 @@ from typing import Any
 import pytest
 import yaml
 
-from quorate.metrics import COUNTERS, GAUGES, PER_JOB, PER_SINGLETON
+from quorate.metrics import COUNTERS, GAUGES, PER_JOB, PER_POOL, PER_SINGLETON, POOL_COUNTERS
 
 ROOT = Path(__file__).parents[3]
 ALERTS = ROOT / "deploy" / "monitoring" / "alerts.yaml"
 RULES = {rule["alert"]: rule for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
 BOARD = (ALERTS.parent / "grafana.json").read_text()
 METRICS = {
-    f"quorate_{name}" for name in (*GAUGES, *PER_SINGLETON, *PER_JOB, *(f"{name}_total" for name in COUNTERS))
+    f"quorate_{name}"
+    for name in (
+        *GAUGES,
+        *PER_SINGLETON,
+        *PER_JOB,
+        *PER_POOL,
+        *(f"{name}_total" for name in COUNTERS | POOL_COUNTERS),
+    )
 }
 
 needs_promtool = pytest.mark.skipif(
@@ -43,6 +50,7 @@ HEALTHY = {
     "quorate_store_term": "3x60",
     "quorate_job_late_seconds": "0x60",
     "quorate_job_failed": "0x60",
+    "quorate_pool_failing": "0x60",
     "quorate_replica_running": "1x60",
     "quorate_loop_delay_seconds": "0.01x60",
     "quorate_log_fsync_p99_seconds": "0.01x60",
@@ -74,6 +82,9 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_singletons_failing": "2x60"}, ["SingletonsFailing"]),
     ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
     ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
+    ({"quorate_pool_failing": "1x60"}, ["PoolFailing"]),
+    ({"quorate_pool_failing": "1 0 0 0 " * 16}, ["PoolFailing"]),  # its calls are rare
+    ({"quorate_pool_failing": "0x30 1 1 0x27"}, []),
     ({"quorate_live": "0x60"}, ["NodeFailed"]),
     ({"quorate_responsive": "0x60"}, ["LoopBlocked"]),
     ({"up": "0x60"}, ["NodeDown"]),
