@@ -24,6 +24,7 @@ from quorate.consensus import NoQuorum
 from quorate.core import ConfigError
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.program import may_start_node
+from quorate.core.values.exports import is_pool
 
 from . import launchers
 from .client import ClientNode, LoopThread, SyncClient
@@ -243,7 +244,7 @@ class BackgroundNode(SyncClient):
         thread = self._here()
         if thread.opened.is_set() and thread.node.runtime.clock.monotonic() - thread.started_at > BRIEF_S:
             return
-        kinds = thread.node.exports.exported
+        kinds = [one for one in thread.node.exports.exported if not is_pool(one)]
         if names := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
             log.warning(
                 "the program ends just after quorate.start(), so %s may not have run. To keep it running, call wait() on "

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any, get_args
 
+from quorate.pools.declaration import MANAGERS
 from quorate.pools.orders import pool_of
-from quorate.pools.runner import MANAGERS
 from quorate.pools.status import PoolStatus, Stage
 from quorate.registry.records.members import Member
 
