@@ -1,7 +1,7 @@
 """Makes the node of a pool's runner from the node of the application, which is never opened.
 
 The runner has the application's code, credentials and store, and nothing that only one process can have: no data directory, fixed
-port, applications or watchdog.
+port, applications or watchdog. Nor has it the discovery, which may announce the application's address.
 """
 
 from typing import cast
@@ -42,7 +42,6 @@ async def runner_node(application: Node, orders: Orders, host: str | None = None
         "tls": settings.tls,
         "store": settings.store,
         "states": settings.states,
-        "discovery": settings.discovery,
         "exports": [application.exports],
         "zone": settings.labels.zone,
         "version": settings.labels.version,

@@ -30,6 +30,10 @@ from .imports import load, no_programs, search_here
 
 EXIT_S = 15.0  # for the node to close and the application's threads to end
 _TARGET_VARIABLE = "QUORATE_RUNNER_NODE"  # for the runner's children
+_MERGED = (
+    "original_context",
+    "nested_context",
+)  # FastAPI merges its lifespans in a closure, with these names
 
 
 def main(target: str, host: str | None = None) -> int:
@@ -94,9 +98,15 @@ def application_node(target: str) -> Node:
 def _node_of(found: object) -> Node | None:
     if isinstance(found, Node):
         return found
-    lifespan = getattr(getattr(found, "router", None), "lifespan_context", None)  # of Starlette or FastAPI
-    make = getattr(found, MAKES_NODE, None) or getattr(lifespan, MAKES_NODE, None)
-    return None if make is None else _node_of(make())
+    candidates: list[Any] = [getattr(getattr(found, "router", None), "lifespan_context", None), found]
+    while candidates:
+        one = candidates.pop()
+        if (make := getattr(one, MAKES_NODE, None)) is not None:
+            return _node_of(make())
+        if inspect.isfunction(one) and inspect.isfunction(inner := inspect.unwrap(one)):
+            parts = inspect.getclosurevars(inner).nonlocals
+            candidates += [parts[name] for name in _MERGED if name in parts]
+    return None
 
 
 def _takes_no_arguments(found: Any) -> bool:

@@ -37,7 +37,8 @@ class Command:
     * `stop` stops and removes a runner. It may use `{id}` and `{group}`. It may fail for a runner that `list` does not show.
     * `list` prints the ids of the runners that are starting or running, among any other text. It may use `{group}`.
     * `output` prints the end of a runner's output, for the error after a failed boot. It may use `{id}` and `{group}`.
-    * `timeout_s`: a command that takes longer is killed, and has failed.
+    * `timeout_s`: a command that takes longer is killed, and has failed. A pool may give up sooner: on `start` after its
+      `boot_s`, and on the others after 15 s at most.
 
     Only a word in braces is a placeholder, so JSON needs no escapes. For a literal one, add a pair: `{{end}}` gives `{end}`.
 

@@ -53,7 +53,8 @@ _NOT_INHERITED = (
 class Subprocess:
     """Runs each runner as `quorate runner app:node` on this machine, with the directory, module path and environment of the caller.
 
-    * `node`: `module:name` of the application's `Node`, or of a function that returns it. The module may be the main script.
+    * `node`: `module:name` of the application's `Node`, of what `quorate.start` or `quorate.asgi.lifespan` has returned, of a
+      `WithNode`, or of a function that returns one of these. The module may be the main script.
     * `env`: more variables for the runners.
     * `grace_s`: how long `stop` waits between SIGTERM and SIGKILL.
     * `directory`: where the folder `quorate-runners-UID` for the runners' files is made, if not in `/tmp`. All processes need the same.

@@ -13,7 +13,7 @@ import quorate
 from quorate.cli import main as quorate_command
 from quorate.cli.runner_command import application_node
 from quorate.core import ConfigError, real_runtime
-from quorate.pools import BootFailed, Launch, Orders, RunnerLost, Subprocess, keeper
+from quorate.pools import BootFailed, Command, Launch, Orders, Pool, RunnerLost, Subprocess, keeper
 from quorate.pools.orders import VARIABLE
 from quorate.runner_node import runner_node
 from tests.ports import free_ports
@@ -70,6 +70,8 @@ async def voter_names():
         "node = quorate.asgi.lifespan(**given)",
         "node = quorate.asgi.WithNode(print, **given)",
         "import starlette.applications as web; node = web.Starlette(lifespan=quorate.asgi.lifespan(**given))",
+        "import fastapi; node = fastapi.FastAPI(lifespan=quorate.asgi.lifespan(**given))\n"
+        + "node.include_router(fastapi.APIRouter())\n" * 2,
     ],
 )
 def test_each_way_to_have_a_node_leads_to_it_and_opens_nothing(machine, monkeypatch, text):
@@ -83,6 +85,7 @@ def test_each_way_to_have_a_node_leads_to_it_and_opens_nothing(machine, monkeypa
     ("text", "cure"),
     [
         ("node = 1", "Name a Node"),
+        ("import fastapi; node = fastapi.FastAPI(); node.include_router(fastapi.APIRouter())", "Name a Node"),
         ("async def node(): pass", "plain function"),
         ("async def main(): pass\nquorate.run(main())", "__main__"),
         ("raise SystemExit(0)", "__main__"),
@@ -121,6 +124,26 @@ def test_a_runner_joins_a_voter_without_its_port_directory_or_roles(tmp_path):
             assert (list(found[0].roles), found[0].version) == (["quorate-runner"], "2")
 
     run(main())
+
+
+@pytest.mark.parametrize(
+    ("allowed", "name"), [("web@*", "web@10.0.0.7:0"), ("work-*@*", "work-1-a@10.0.0.7:0"), (None, None)]
+)
+def test_a_runner_takes_a_name_that_its_certificate_allows(tmp_path, capsys, allowed, name):
+    assert quorate_command(["certs", "make", allowed or "web@10.0.0.1:9101", "--dir", str(tmp_path)]) == 0
+    tls = quorate.TLS(*capsys.readouterr().out.split()[1::2])
+    own = "work-0@10.0.0.1" if allowed == "work-*@*" else "web@10.0.0.1:9101"
+    making = runner_node(quorate.Node(own, tls=tls, store=f"sqlite://{tmp_path}/q.db"), ORDERS, "10.0.0.7")
+    if name is None:
+        with pytest.raises(ConfigError, match=r"quorate://work-1-\*@\*"):
+            run(making)
+    else:
+        assert run(making).name == name
+
+
+def test_the_program_of_a_runner_loads_no_parser():
+    program = "import sys, quorate.cli.runner_command; assert not {'typer', 'rich'} & {*sys.modules}"
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_the_command_refuses_to_run_without_a_pool(capsys):
@@ -240,7 +263,7 @@ def test_a_script_uses_its_pool_and_leaves_nothing(machine):
     (machine.directory / "shop.py").write_text(
         "import quorate\n"
         "def square(x): return x * x\n"
-        "work = quorate.Pool('work', quorate.pools.Subprocess('__main__:cluster', directory='.'), idle_s=0.5)\n"
+        "work = quorate.Pool('work', quorate.pools.Subprocess('__main__:cluster', directory='.'), idle_s=0.5, boot_s=15)\n"
         "cluster = quorate.start(exports=[work, square], store='sqlite://quorate.db')\n"
         "if __name__ == '__main__': print(cluster.pool(work).run(square, 7))\n"
     )
@@ -271,6 +294,44 @@ def test_sigterm_lets_the_work_of_a_runner_finish(machine):
     assert machine.files() == []
 
 
+PLATFORM = """
+import os, pathlib, subprocess, sys
+verb, name, *rest = sys.argv[1:]
+if verb == "run":  # as on another machine, only the arguments carry the orders
+    del os.environ["QUORATE_RUNNER"]
+    with open(name + ".pod", "w") as log:
+        subprocess.Popen(["env", *rest], stdout=log, stderr=log)
+elif verb == "delete":
+    os.rename(name + ".pod", name + ".deleted")
+else:
+    print("NAME", *[f"pod/{one.stem}" for one in pathlib.Path().glob(name + "*.pod")], sep="\\r\\n")
+"""
+
+
+@pytest.mark.long
+def test_three_commands_run_a_pool(machine):
+    tool = [sys.executable, "-S", "-c", PLATFORM]
+    runner = [sys.executable, "-m", "quorate", "runner", f"{application.__name__}:node"]
+    backend = Command(
+        start=[*tool, "run", "{id}", "{env}", *runner],
+        stop=[*tool, "delete", "{id}"],
+        list=[*tool, "get", "{group}"],
+    )
+
+    async def main():
+        work = Pool("work", backend, idle_s=0.5)
+        async with application.node(work) as node, asyncio.timeout(PATIENCE_S):
+            await node.ready()
+            assert await node.pool(work).run(application.directory) == str(machine.directory)
+            while (await node.pool(work).status()).runners:  # noqa: ASYNC110 -- as an operator does
+                await asyncio.sleep(0.05)
+
+    run(main())
+    machine.wait_until_only()
+    (log,) = machine.directory.glob("*.deleted")
+    assert log.read_text().endswith("exits: the pool needs it no more\n")
+
+
 @asynccontextmanager
 async def hosts(each):
     """Nodes in processes of their own, by their names."""
@@ -289,6 +350,7 @@ async def hosts(each):
 
 
 @pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "voters"])
 def test_a_pool_goes_from_0_to_4_to_0_while_its_manager_and_a_runner_are_killed(machine, monkeypatch, store):
     async def main():
