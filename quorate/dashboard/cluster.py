@@ -271,6 +271,9 @@ class Cluster:
     def _pools(self) -> Iterable[tuple[str, bool]]:
         if not (census := self.pools) or not census["pools"]:
             return
+        if census["unknown"] and not self.pulses:  # only the database can be reached from here
+            yield counted(census["pools"], "pool"), True
+            return
         facts = [counted(census["pools"], "pool"), counted(census["runners"], "runner")]
         facts += [f"{counted(census['waiting'], 'caller')} waiting"] * bool(census["waiting"])
         words = {"failing": "the runners of {} do not boot", "unknown": "no answer from the manager of {}"}

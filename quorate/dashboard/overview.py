@@ -182,6 +182,8 @@ class Overview:
                 query.view == "nodes" or node in self._voters or address in self._seeds or not self._voters
             )
             answer = await self._peers[address].ask("pulse", True, fresh_s=FRESH_S if often else OTHERS_S)
+            if answer.current and answer.value.get("runner") and address not in self._seeds:
+                return  # a node of an earlier version has listed it
             if answer.current:
                 pulses[answer.value["node"]] = answer.value
                 if address in self._seeds:
@@ -195,6 +197,22 @@ class Overview:
             asked.update(addresses)
             await asyncio.gather(*map(ask, addresses))
 
+        async def described_by(source: Pulse) -> Cluster | None:
+            facts = await self._peer(source["node"]).ask("cluster", version=source["version"])
+            self._facts = facts.value or self._facts
+            if self._facts is None:
+                self.error = facts.error
+                return None
+            cluster = Cluster(source, self._facts, pulses, problems, self.clock.wall())
+            running = [
+                node for node in cluster.nodes if node in cluster.voters or node in self._facts["members"]
+            ]
+            self._known, self._voters = running[:ASKED_LIMIT], cluster.voters
+            await ask_all([*self._known, *(node for node in _shown_nodes(cluster, query) if node in running)])
+            for node in pulses:
+                problems.pop(node, None)  # it answers at another address
+            return Cluster(source, self._facts, pulses, problems, cluster.now)
+
         await ask_all([*self._seeds, *self._known])
         self.error = errors[0] if errors and not pulses else None
         if not pulses:
@@ -205,18 +223,10 @@ class Overview:
             await ask_all(sorted(first.value["members"] if first.value else ())[:ASKED_LIMIT])
         informed = any(pulse["session"] for pulse in pulses.values())
         source = best_informed(pulses.values()) if informed or own is None else own
-        facts = await self._peer(source["node"]).ask("cluster", version=source["version"])
-        self._facts = facts.value or self._facts
-        if self._facts is None:
-            self.error = facts.error
-            return None
-        cluster = Cluster(source, self._facts, pulses, problems, self.clock.wall())
-        running = [node for node in cluster.nodes if node in cluster.voters or node in self._facts["members"]]
-        self._known, self._voters = running[:ASKED_LIMIT], cluster.voters
-        await ask_all([*self._known, *(node for node in _shown_nodes(cluster, query) if node in running)])
-        for node in pulses:
-            problems.pop(node, None)  # it answers at another address
-        return Cluster(source, self._facts, pulses, problems, cluster.now)
+        cluster = await described_by(source)
+        if not source.get("pools") and pulses and (other := best_informed(pulses.values())).get("pools"):
+            return await described_by(other)  # it was not known before
+        return cluster
 
     async def _of_source(self, cluster: Cluster, op: str, *args: object, rest_s: float = 0.0) -> Any:
         source = cluster.source

@@ -117,6 +117,7 @@ class Reports:
             "voters": status.voters,
             "searches": True,  # earlier versions know neither jobs nor entities
             "pools": count_pools(self._survey.directory.members.values()),
+            "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},

@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { number } from "./format.js";
 import { ROWS, card, facts, heading, href, nodeName, note, pager, panel, table } from "./parts.js";
 
+const ERROR_LINES = 8; // below the table; the panel has all
 const LEVELS = { ok: "ok", ready: "ok", starting: "warning", unknown: "warning", failing: "critical" };
 
 const badge = (word) => h(`span.badge.${LEVELS[word] ?? "plain"}`, word);
@@ -12,6 +13,12 @@ const busy = known((row) => `${number(row.busy)} of ${number(row.slots)}`);
 const limits = known((row) => `${number(row.min)}–${number(row.max)}`);
 const group = (one) => h("div", `${number(one.count)} ${one.stage}`, one.version && h("span.dim", ` ${one.version}`));
 const why = (row) => (row.manager ? "The last runner did not boot" : "The manager does not answer");
+
+/** The reason, and the end of the output. */
+function shortened(error) {
+  const lines = error.trimEnd().split("\n");
+  return lines.length > ERROR_LINES ? [lines[0], "…", ...lines.slice(2 - ERROR_LINES)].join("\n") : error;
+}
 
 export function pools(page, data) {
   const { open } = page.place;
@@ -40,7 +47,7 @@ export function pools(page, data) {
       card(null, list, data.problem && h("p.problem", `The pools cannot be read now: ${data.problem}`), data.total > ROWS && pager(page, data, ROWS)),
       open && data.census && (data.open ? pool(page, data.open) : panel(page, "Gone", note("This pool does not exist any more."))),
     ),
-    troubled.map((row) => card(null, h("p.problem", h("strong", row.name), ` · ${why(row)}`), h("pre.text", row.last_error))),
+    troubled.map((row) => card(null, h("p.problem", h("strong", row.name), ` · ${why(row)}`), h("pre.text", shortened(row.last_error)))),
   ];
 }
 
@@ -48,9 +55,9 @@ function pool(page, one) {
   const runner = (each) =>
     h(
       "li",
-      h("div.line", h("span.names", each.node ?? each.id), h("span.end", badge(each.stage))),
+      h("div.line", h("span.names", each.id), h("span.end", badge(each.stage))),
       h("div.dim", `${number(each.busy)} of ${number(one.max_concurrency)} busy`, each.version && ` · version ${each.version}`),
-      each.node && h("div.names", each.id),
+      each.node && h("div.names", each.node),
     );
   return panel(
     page,

@@ -4,12 +4,13 @@ import asyncio
 import json
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 
 from quorate import Pool
-from quorate.dashboard.cluster import best_informed
+from quorate.dashboard.cluster import Cluster
 from quorate.dashboard.names import Names
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.runners import CRASH
@@ -27,6 +28,10 @@ MEMBERS = ("web", VIEWER)
 
 async def nap(seconds: float) -> None:
     await asyncio.sleep(seconds)
+
+
+async def answered(answer: object, _: object) -> object:
+    return answer
 
 
 def with_pool(test: Test) -> None:
@@ -141,11 +146,34 @@ def test_a_pool_without_a_manager_is_a_warning_and_has_no_figures() -> None:
     with_pool(test)
 
 
-def test_an_older_node_describes_the_cluster_only_if_that_has_no_pools() -> None:
-    old, new = {"node": "old", "session": 1}, {"node": "new", "session": 2}
-    assert best_informed([old, new | {"pools": 0}])["node"] == "old"
-    assert best_informed([old, new | {"pools": 1}])["node"] == "new"
-    assert best_informed([old, new | {"pools": 1, "session": 0, "revision": 9}])["node"] == "old"
+def test_the_first_look_through_a_node_of_an_earlier_version_shows_the_pools() -> None:
+    async def test(sim: Simulation, operator: Operator) -> None:
+        await sim.start(VIEWER, sim.node(VIEWER).pool(VIDEO).detach(nap, 100))
+        old, runner = sim.node("a"), sim.node(sim.runners.running()[0])
+        pulse = await sim.start("a", old.admin.run("page.pulse", [True]))
+        facts = await sim.start("a", old.admin.run("page.cluster", []))
+        assert isinstance(pulse, dict) and isinstance(facts, dict)
+        del pulse["pools"], pulse["runner"]
+        pulse["session"] = 1  # the oldest
+        facts["members"][runner.name] = facts["members"][old.name]
+        for name, answer in {"page.pulse": pulse, "page.cluster": facts}.items():
+            old.admin.add(name, partial(answered, answer), replace=True)
+        first = await operator.read("pools")
+        assert first["status"]["text"].endswith("; 1 pool, 1 runner") and runner.name not in first["nodes"]
+
+    with_pool(test)
+
+
+def test_a_manager_that_cannot_be_reached_from_outside_is_no_trouble() -> None:
+    async def test(sim: Simulation, operator: Operator) -> None:
+        node = sim.node(VIEWER)
+        pulse: Any = await sim.start(VIEWER, node.admin.run("page.pulse", [True]))
+        facts: Any = await sim.start(VIEWER, node.admin.run("page.cluster", []))
+        census = {"pools": 1, "runners": 0, "waiting": 0, "failing": [], "unknown": ["video"]}
+        status = Cluster(pulse | {"engine": "sqlite"}, facts, {}, {}, 0.0, pools=census).status(0)
+        assert status["level"] == "ok" and status["text"].endswith("; 1 pool")
+
+    with_pool(test)
 
 
 def test_a_runner_does_not_delay_the_drain_of_the_last_voters() -> None:
