@@ -123,7 +123,7 @@ def runner(
     ] = None,
 ) -> None:
     """Run a runner of a pool. Only the pool starts it. After SIGTERM, it finishes its work."""
-    from .runner_command import main  # slow to import, and not needed by other commands
+    from .runner_start import main  # slow to import, and not needed by other commands
 
     raise typer.Exit(main(node, host))
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from quorate.background import importing_for_runner
 from quorate.core import ConfigError
-from quorate.loop import loop_factory
+from quorate.core.runtime.worker import Worker
 from quorate.node import Node
 from quorate.node_options import MAKES_NODE
 from quorate.pools import Orders, workers
@@ -29,17 +29,20 @@ from .failures import DONE, FAILED, UNREACHABLE, complain, exit_code, is_expecte
 from .imports import load, no_programs, search_here
 
 EXIT_S = 15.0  # for the node to close and the application's threads to end
+<<<<<<< Updated upstream
 _TARGET_VARIABLE = "QUORATE_RUNNER_NODE"  # for the runner's children
 _MERGED = (
     "original_context",
     "nested_context",
 )  # FastAPI merges its lifespans in a closure, with these names
+=======
+>>>>>>> Stashed changes
 
 
-def main(target: str, host: str | None = None) -> int:
-    """Run a runner with the node that `module:name` leads to, and return the exit code. The process has to exit then."""
+def run(runner: asyncio.Runner, first: Worker | None, target: str, host: str | None) -> int:
+    """Continue `runner_start.main`, and return the exit code."""
     try:
-        return _run(target, host or os.environ.get(HOST_VARIABLE))
+        return _run(runner, first, target, host or os.environ.get(HOST_VARIABLE))
     except BaseException as error:
         if not is_expected(error):
             raise
@@ -47,30 +50,27 @@ def main(target: str, host: str | None = None) -> int:
         return exit_code(error)
 
 
-def _run(target: str, host: str | None) -> int:
+def _run(runner: asyncio.Runner, first: Worker | None, target: str, host: str | None) -> int:
     orders = Orders.read(os.environ)
-    os.environ[_TARGET_VARIABLE] = target
     search_here()
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        asyncio.set_event_loop(runner.get_loop())  # a module may keep what `get_event_loop()` returns
-        first = runner.run(workers.start_worker(work))  # it imports the application concurrently
-        stuck = _exit_after(orders.boot_s, f"importing {target} has not ended")
-        try:
-            application = application_node(target)
-        except ConfigError as error:
-            _exit_after(EXIT_S, "the application's threads have not ended")
-            if error.__cause__ is not None:
-                traceback.print_exception(error.__cause__, limit=-10)
-            raise
-        finally:
-            stuck.cancel()
-        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-        return runner.run(_serve(application, orders, host, first))
+    stuck = _exit_after(orders.boot_s, f"importing {target} has not ended")
+    try:
+        application = application_node(target)
+    except ConfigError as error:
+        _exit_after(EXIT_S, "the application's threads have not ended")
+        if error.__cause__ is not None:
+            traceback.print_exception(error.__cause__, limit=-10)
+        raise
+    finally:
+        stuck.cancel()
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    return runner.run(_serve(application, orders, host, first))
 
 
-def work() -> None:
+def run_child(target: str) -> None:
     """The program of a child that runs the runner's `def` functions."""
-    workers.work(lambda: application_node(os.environ[_TARGET_VARIABLE]).exports)
+    search_here()
+    workers.work(lambda: application_node(target).exports)
 
 
 def application_node(target: str) -> Node:
@@ -117,7 +117,7 @@ def _takes_no_arguments(found: Any) -> bool:
     return not inspect.iscoroutinefunction(found)
 
 
-async def _serve(application: Node, orders: Orders, host: str | None, first: workers.Worker | None) -> int:
+async def _serve(application: Node, orders: Orders, host: str | None, first: Worker | None) -> int:
     drain, task = asyncio.Event(), asyncio.current_task()
     assert task is not None
 

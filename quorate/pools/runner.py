@@ -35,6 +35,7 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.tasks.task import start_task
+from quorate.core.runtime.worker import Worker
 from quorate.core.servers.dependents import Dependents
 from quorate.core.servers.start import start
 from quorate.core.values.pid import SHUTDOWN
@@ -43,7 +44,7 @@ from quorate.registry.records.keys import RUNNERS
 
 from .errors import RunnerLost
 from .orders import Orders
-from .workers import Worker, Workers, blocks
+from .workers import Workers, blocks
 
 if TYPE_CHECKING:
     from .pool import Pool

@@ -36,7 +36,7 @@ _LINE_BYTES = 1 << 16
 _ID = re.compile(r"[a-z0-9][a-z0-9-]*")
 _PROGRAM = (
     "import sys; sys.path[:] = sys.argv[3:]; del sys.argv[3:]; sys.argv[:2] = 'quorate', 'runner'; "
-    "from quorate.cli.runner_command import main; sys.exit(main(sys.argv[2]))"
+    "from quorate.cli.runner_start import main; sys.exit(main(sys.argv[2]))"
 )
 # They describe the starter's own process, to itself or to systemd.
 _NOT_INHERITED = (

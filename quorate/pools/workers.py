@@ -26,21 +26,19 @@ from quorate.core.errors import (
     TooLarge,
 )
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.guarded_child import can_guard, unleased
-from quorate.core.runtime.interpreter import Interpreter, Parent, ToParent
+from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.ports import Child, Runtime
 from quorate.core.runtime.program import end_call, require_result
 from quorate.core.runtime.timers import timeout
+from quorate.core.runtime.worker import GRACE_S, Worker
 from quorate.core.values.codec import Codec
 from quorate.core.values.exports import Exports, declared
 from quorate.core.values.text import exception_parts
 
 from .errors import RunnerLost
 
-GRACE_S = 2.0  # for the `finally` blocks of a function that is stopped
 CALL, OPEN, NEXT, CLOSE = range(4)
 VALUE, DONE, RAISED, LOST, REFUSED, BROKEN = range(6)
-_LABEL = "worker of a runner"
 
 
 def blocks(fn: object) -> bool:
@@ -61,23 +59,6 @@ class Host(Protocol):
 
     @property
     def kernel(self) -> Kernel: ...
-
-
-class Worker:
-    """One child, which runs `main`. That has to call `work`."""
-
-    def __init__(self, main: Callable[..., object], start: Callable[..., Child] = Interpreter) -> None:
-        self.main = main
-        self.child = start(main, _LABEL, {}, unleased, grace_s=GRACE_S, environment={})
-        self.leased = False
-
-
-async def start_worker(main: Callable[[], object]) -> Worker | None:
-    """Start a runner's first child. Call it before the application is imported, so that both import it concurrently.
-
-    Returns None on a system without such children. Raises `OSError`.
-    """
-    return Worker(main) if can_guard() else None
 
 
 class Workers:
