@@ -14,6 +14,8 @@ could have an effect, it ends on time, and counts as skipped.
 
 The nemesis owns the faults that it started, and each fault undoes exactly what it did. After `heal_all` nothing is
 broken any more, except for nodes with a corrupted disk, which are at most a minority.
+
+If the simulation exports a pool, the faults also hit its runners and its back end: see `runners.py`.
 """
 
 import asyncio
@@ -47,6 +49,7 @@ from .injectors.processes import (
 )
 from .injectors.voters import DemotedVoter, RemovedVoter, ReplacedVoter
 from .kinds import DATABASE, KINDS, SIM_KINDS, select
+from .runners import echoes_of
 
 PATIENCE_S = 10.0
 HEAL_S = 60.0
@@ -142,6 +145,7 @@ class Nemesis:
             asyncio.create_task(self._carry_out(fault, begun_s), name=f"fault {number}: {fault.kind}")
             for number, fault in enumerate(faults)
         ]
+        self._tasks += map(asyncio.create_task, echoes_of(self._context, faults))
         with watching(self._context.moments.reached):
             results = await asyncio.gather(*self._tasks, return_exceptions=True)
         for done in results:

@@ -9,20 +9,22 @@ effect even if the caller dies or gives up meanwhile.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, Protocol, TypeVar
 
 from quorate.node import Node
 from quorate.pools.backend import Launch
 from quorate.pools.orders import Orders
 from quorate.pools.pool import Pool
+from quorate.pools.runner import serve
 
 from .hosts import SimEvent
-
-if TYPE_CHECKING:
-    from .simulation import Simulation
+from .loop import SimLoop
+from .network import SimNetwork
+from .tape import Tape
+from .trace import Trace
 
 T = TypeVar("T")
 
@@ -34,6 +36,23 @@ LATE_S = (0.5, 12.0)
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
 CRASH = "ImportError: the simulated runner cannot boot"
 _OF_THE_PLACE = ("voters", "cluster", "seeds", "discovery", "role", "applications")
+
+
+class Machines(Protocol):
+    """The part of `Simulation` that the back end uses."""
+
+    loop: SimLoop
+    network: SimNetwork
+    tape: Tape
+    trace: Trace
+
+    def launch(
+        self, name: str, settings: Mapping[str, Any], main: Callable[[Node], Awaitable[str]]
+    ) -> None: ...
+
+    def running(self, name: str) -> bool: ...
+
+    def kill(self, name: str) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -56,17 +75,16 @@ class Runners:
     crash       a runner exits before it has a node
     stuck       a runner exists, but never gets a node
 
-    `hits` counts the troubles that have struck, and `used` says whether the simulation exports a pool. `findings` describes
-    runners whose node did not open.
+    `late` counts the effects that are still to come, and `used` says whether the simulation exports a pool. `versions` has the
+    version of each runner that was ever started. `on_start` is called whenever a node asks for a runner.
     """
 
-    def __init__(self, sim: "Simulation", exports: Sequence[Any]) -> None:
+    def __init__(self, sim: Machines, exports: Sequence[Any]) -> None:
         self.troubles: dict[Trouble, float] = {}
-        self.hits = 0
+        self.late = 0
         self.used = any(isinstance(thing, Pool) for thing in exports)
-        self.findings: list[str] = []
-        self.launches: dict[str, Launch] = {}
-        """All that were ever started, by id."""
+        self.versions: dict[str, str] = {}
+        self.on_start: Callable[[Launch], object] = lambda _: None
         self._sim = sim
         self._stream = sim.tape.stream("runners")
         self._runners: dict[str, _Runner] = {}
@@ -92,8 +110,6 @@ class Runners:
         return SimBackend(self, {key: value for key, value in settings.items() if key not in _OF_THE_PLACE})
 
     def happened(self, event: SimEvent) -> None:
-        if event.kind == "refused":
-            self.findings.append(f"the runner {event.node} did not open: {event.detail}")
         if not self._sim.running(event.node):
             self._exited(event.node, event.detail or event.kind)
         for callback in list(self._callbacks):
@@ -101,7 +117,7 @@ class Runners:
 
     async def call(self, what: str, effect: Callable[[], T], *, changes: bool = True) -> T | None:
         """Carry a call to the platform and back. Raises `OSError`."""
-        stream, clock = self._stream, self._sim.clock
+        stream = self._stream
         there_s, back_s = stream.uniform(*CALL_S), stream.uniform(*CALL_S)
         # An error is a result, because a caller that has died would never retrieve an exception.
         reply: asyncio.Future[T | OSError | None] = asyncio.get_running_loop().create_future()
@@ -109,8 +125,12 @@ class Runners:
         def answer(outcome: T | OSError | None) -> None:
             self._later(back_s, lambda: None if reply.done() else reply.set_result(outcome))
 
+        def land() -> None:
+            self.late -= 1
+            effect()
+
         def arrive() -> None:
-            self._sim.trace.event(clock.monotonic(), f"back end: {what}")
+            self._sim.trace.event(self._sim.loop.now, f"back end: {what}")
             broken = OSError(f"{what}: the connection to the simulated platform broke")
             if self._strikes("refused"):
                 answer(OSError(f"{what}: the simulated platform refuses"))
@@ -118,7 +138,8 @@ class Runners:
                 if stream.chance(0.5):
                     effect()
             elif changes and self._strikes("late"):
-                self._later(stream.uniform(*LATE_S), effect)
+                self.late += 1
+                self._later(stream.uniform(*LATE_S), land)
                 answer(broken)
             else:
                 result = effect()
@@ -133,7 +154,7 @@ class Runners:
         if launch.id in self._runners:
             return
         runner = self._runners[launch.id] = _Runner(launch)
-        self.launches[launch.id] = launch
+        self.versions[launch.id] = settings.get("version", "")
         if not self._strikes("stuck"):
             self._later(self._stream.uniform(*BOOT_S), partial(self._boot, runner, settings))
 
@@ -184,14 +205,12 @@ class Runners:
         del self._runners[id_]
 
     def _strikes(self, trouble: Trouble) -> bool:
-        struck = trouble in self.troubles and self._stream.chance(self.troubles[trouble])
-        self.hits += struck
-        return struck
+        return trouble in self.troubles and self._stream.chance(self.troubles[trouble])
 
     def _later(self, delay_s: float, action: Callable[[], object]) -> None:
         """Act outside of all processes."""
         sim = self._sim
-        sim.loop.call_at_world(sim.now + delay_s, action, (), sim.network.world.copy())
+        sim.loop.call_at_world(sim.loop.now + delay_s, action, (), sim.network.world.copy())
 
 
 class SimBackend:
@@ -202,6 +221,7 @@ class SimBackend:
         self._settings = settings
 
     async def start(self, launch: Launch) -> None:
+        self._runners.on_start(launch)
         await self._runners.call(f"start {launch.id}", partial(self._runners.start, launch, self._settings))
 
     async def stop(self, id: str) -> None:
@@ -215,6 +235,4 @@ class SimBackend:
 
 
 async def _serve(orders: Orders, sigterm: asyncio.Event, node: Node) -> str:
-    from quorate.pools.runner import serve
-
     return (await serve(node, orders, drain=sigterm)).reason

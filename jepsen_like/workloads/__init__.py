@@ -27,6 +27,7 @@ from .memory import MemoryWorkload
 from .messages import MessagesWorkload
 from .operated import OperatedWorkload
 from .partitioned import PartitionedWorkload
+from .pools import PoolsWorkload
 from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
 from .shapes import ShapesWorkload
@@ -50,6 +51,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         OperatedWorkload,
         ShapesWorkload,
         StreamsWorkload,
+        PoolsWorkload,
         RegisterWorkload,
         StoreWorkload,
         MessagesWorkload,
@@ -100,6 +102,7 @@ __all__ = [
     "Outcome",
     "PartitionedWorkload",
     "PlannedOp",
+    "PoolsWorkload",
     "RegisterWorkload",
     "RegistryWorkload",
     "RunContext",

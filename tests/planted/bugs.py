@@ -7,6 +7,7 @@ from typing import Any
 
 from quorate.jepsen_like.runs.spec import RunSpec
 
+from . import pool_plants as pools
 from . import process_plants as process
 from . import store_plants as store
 from . import stream_plants as streams
@@ -292,6 +293,26 @@ _ALL = (
         streams.item_before_its_save,
         "streams",
         faults="kill,partition,pause",
+    ),
+    PlantedBug(
+        "runner-started-before-its-record",
+        "the manager of a pool starts a runner while its record is still being saved",
+        pools.started_before_its_record,
+        "pools",
+    ),
+    PlantedBug(
+        "record-dropped-with-the-link",
+        "the manager of a pool replaces a runner that it cannot reach, although its session lives",
+        pools.record_dropped_with_the_link,
+        "pools",
+        faults="partition,link",
+    ),
+    PlantedBug(
+        "work-after-the-session",
+        "the work of a runner goes on until the runner has heard that its session has ended",
+        pools.work_after_the_session,
+        "pools",
+        faults="pause",
     ),
     PlantedBug(
         "session-removed-in-one-turn",

@@ -63,7 +63,7 @@ from tests.registry.groups.support import Box, member, merge, on, owner
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
-from . import stream_plants
+from . import pool_plants, stream_plants
 from .bugs import BUGS
 
 ABC = Configuration(frozenset("abc"))
@@ -595,6 +595,9 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "broken-stream-ends": stream_plants.a_broken_stream_raises,
     "stream-resumed-too-early": stream_plants.a_resumed_stream_repeats_nothing,
     "item-before-its-save": stream_plants.an_item_is_saved,
+    "runner-started-before-its-record": pool_plants.a_start_waits_for_its_record,
+    "record-dropped-with-the-link": pool_plants.a_record_outlasts_the_link,
+    "work-after-the-session": pool_plants.no_work_follows_a_long_pause,
     "members-outlive-their-exit": a_member_that_exits_during_a_partition_is_gone,
     "conflict-without-merge": the_loser_of_a_conflict_is_merged,
     "vote-not-stored": a_vote_is_written,

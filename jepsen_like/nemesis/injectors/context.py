@@ -51,6 +51,7 @@ class FaultContext:
         self._shapes: dict[Link, list[tuple[object, float, float | None]]] = {}
         self._unshaped: dict[Link, tuple[float, float, float | None]] = {}
         sim.on_event(self._happened)
+        sim.runners.on_event(self._happened_to_runner)
 
     def note(self, f: str, value: dict[str, Any]) -> None:
         """Record an action of the nemesis, if there is a history."""
@@ -146,6 +147,12 @@ class FaultContext:
                 f"{name} {event.kind} at {event.at_s:.3f} s, and no fault explains it: {event.detail}"
             )
         self.sim.clock.call_later(RESTART_S, self._supervise, name)
+
+    def _happened_to_runner(self, event: SimEvent) -> None:
+        if event.kind == "refused":
+            self.findings.append(
+                f"the runner {event.node} did not open at {event.at_s:.3f} s: {event.detail}"
+            )
 
     def _supervise(self, name: str) -> None:
         if name not in self.broken:
