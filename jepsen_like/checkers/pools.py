@@ -8,6 +8,7 @@ The history has:
 * a note "work" for each step of the work, with its runner as the key, and {"id", "run", "step", "version"}. `run` tells the
   runs of one call apart;
 * a note "gone", with a node as the key, whenever that node's process has ended;
+* a note "expelled", with a runner as the key, when a node has first seen the end of that runner's session;
 * a note "start" for each runner that the back end was asked for, with {"recorded"}: whether its record was durable then;
 * a note "left" with the runners that exist after a long quiet.
 """
@@ -29,7 +30,7 @@ _Runs = Mapping[int, Sequence[Op]]
 
 
 def check_pool(history: History) -> list[Verdict]:
-    """Return the verdicts "capacity", "calls", "callers" and "leftovers"."""
+    """Return the verdicts "capacity", "sessions", "calls", "callers" and "leftovers"."""
     runs: dict[int, list[Op]] = {}
     for step in history.notes("work"):
         runs.setdefault(step.value["run"], []).append(step)
@@ -37,6 +38,7 @@ def check_pool(history: History) -> list[Verdict]:
     settings = history.notes("pool")[0].value
     return [
         _capacity(history.notes("work"), runs, settings["max"], settings["max_concurrency"]),
+        _sessions(history.notes("work"), history.notes("expelled")),
         _calls(calls, runs),
         _callers(calls, runs, history.notes("gone")),
         _leftovers(history.notes("start"), history.notes("left"), settings["min"]),
@@ -69,6 +71,16 @@ def _crowds(spans: Mapping[K, Sequence[Op]]) -> Iterator[tuple[Op, list[K]]]:
     """Yield the first entry of each span, with the spans that contain it."""
     for first, *_ in spans.values():
         yield first, [key for key, ops in spans.items() if ops[0].index <= first.index <= ops[-1].index]
+
+
+def _sessions(steps: Sequence[Op], expelled: Sequence[Op]) -> Verdict:
+    last = {step.key: step for step in steps}
+    problems = [
+        f"{op.key} worked at {last[op.key].time_s:.3f} s, after the end of its session (entry {op.index})"
+        for op in expelled
+        if op.key in last and last[op.key].index > op.index
+    ]
+    return judge("sessions", problems, len(steps), f"no work after the end of {len(expelled):,} sessions")
 
 
 def _calls(calls: Mapping[int, Pair], runs: _Runs) -> Verdict:

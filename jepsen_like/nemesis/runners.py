@@ -14,7 +14,7 @@ from quorate.core.goals import watching
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.simulation.loop import current_group
 from quorate.jepsen_like.simulation.runners import Trouble
-from quorate.pools.runner import MANAGERS
+from quorate.pools.declaration import MANAGERS
 
 from .fault import Fault, Moment
 from .injectors.context import FaultContext

@@ -25,7 +25,7 @@ from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
 from quorate.pools import Launch, Pool
 from quorate.registry import idempotent
-from quorate.registry.records.keys import CHECKPOINTS
+from quorate.registry.records.keys import CHECKPOINTS, RUNNERS
 
 from .base import CLIENTS_PER_NODE, PlannedOp, Workload, no_surprises, on_all, probe
 from .context import Outcome, RunContext
@@ -179,6 +179,7 @@ class PoolsWorkload(Workload):
         self._versions: dict[str, str] = {}  # of the process that runs on each node
         self._deployed: dict[str, str] = {}  # for its next start
         self._saved: set[bytes] = set()  # the checkpoints that any node has seen
+        self._expelled: set[str] = set()
 
     def choose(self, stream: Stream) -> None:
         most = stream.choice((1, 2, 2, 3, 4))
@@ -222,7 +223,15 @@ class PoolsWorkload(Workload):
         def changed(events: Sequence[Event]) -> None:
             self._saved.update(event.now.value for event in events if event.now is not None)
 
+        def expelled(events: Sequence[Event]) -> None:
+            for event in events:
+                runner = event.key.decode().rpartition("/")[2]
+                if event.now is None and runner not in self._expelled:
+                    self._expelled.add(runner)
+                    context.note("witness", "expelled", runner)
+
         context.node(node).store.watch(CHECKPOINTS, changed)
+        context.node(node).store.watch(RUNNERS, expelled)
 
     async def begin(self, context: RunContext) -> None:
         pool = self._pool

@@ -154,3 +154,12 @@ def test_a_runner_is_recorded_before_it_is_started(recorded: bool) -> None:
     story = Story()
     story.note("start", "a", {"recorded": recorded})
     assert ("leftovers: a was started before" in story.problems()) != recorded
+
+
+@pytest.mark.parametrize("expelled", ["a", "b"])
+def test_no_work_follows_the_end_of_the_runners_session(expelled: str) -> None:
+    story = Story()
+    story.call(1)
+    story.note("expelled", expelled)
+    story.work(1)
+    assert ("sessions: a worked" in story.problems()) == (expelled == "a")

@@ -34,7 +34,7 @@ def test_a_pool_of_subprocesses_runs_on_simulated_machines(store: str) -> None:
         sim.on_event(events.append)
         assert await sim.start("n1", sim.node("n1").pool(POOL).run(double, 21)) == 42
         (runner,) = sim.runners.running()
-        assert sim.node(runner).name in [member.name for member in sim.node("n1").members()]
+        assert sim.node(runner).name in [member.node for member in sim.node("n1").members()]
         await sim.run_for(POOL.idle_s + 1)
         assert not sim.runners.existing() and not sim.running(runner)
         assert sim.names == ("n1",) and not events
