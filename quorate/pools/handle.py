@@ -27,7 +27,7 @@ from quorate.core.processes.tasks.task import TaskResult, start_task
 from quorate.core.scheduling.call_context import current_process
 
 from .errors import RunnerLost
-from .runner import DETACH, DONE, EXITED, INVALID, REFUSED, RUN, SERVER, UNSENT, Runner
+from .runner import DETACH, DONE, EXITED, INVALID, REFUSED, RUN, SERVER, UNSENT, Reply, Runner
 from .slots import Slot, Slots, Turn
 from .status import PoolStatus
 
@@ -81,7 +81,8 @@ class PoolRef:
             try:
                 return await self._work(RUN, fn, name, args, kwargs, turn, slot)
             except Exception as error:  # noqa: BLE001 -- raised where the task is awaited
-                return outcome.fail(error)
+                outcome.fail(error)
+                return None
 
         task: Task[Any] = Task(kernel, start_task(kernel, work, (), {}, outcome, None).pid, None, outcome)
         self._tie(task.pid, task.cancel)
@@ -179,6 +180,7 @@ class PoolRef:
         while True:
             slot, began = await self._take(turn), position
             runner: Ref[Runner] = Ref(self._kernel, slot.runner, None)
+            reply: Reply = ()
             try:
                 async with runner.stream(Runner.items, slot.ticket, name, position, *args, **kwargs) as items:
                     async for reply in items:

@@ -5,7 +5,7 @@ That node has the runner's version, and so its code. If it is gone, the manager'
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.core import ConfigError, ProcessNode, QuorateError, timeout
 from quorate.core.processes.calls import Request
@@ -14,13 +14,10 @@ from quorate.core.processes.local_names import node_itself
 from quorate.core.runtime.background import BackgroundTasks
 
 from .backend import Launch
+from .declaration import Declaration, exported_pool
 from .errors import PoolError
 from .manager_machine import Record
 from .orders import Orders
-from .runner import exported_pool
-
-if TYPE_CHECKING:
-    from .pool import Pool
 
 SERVICE = "quorate.pool.backend"
 PATIENCE_S = 15.0  # for `stop` and `list`
@@ -31,7 +28,7 @@ TEXT_LIMIT = 4000  # characters of an error, or of the output
 class Launcher:
     """The manager's side."""
 
-    def __init__(self, kernel: Kernel, pool: "Pool", group: str) -> None:
+    def __init__(self, kernel: Kernel, pool: Declaration, group: str) -> None:
         self._kernel, self._pool, self._group = kernel, pool, group
 
     async def start(self, record: Record) -> str:

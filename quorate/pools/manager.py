@@ -10,20 +10,18 @@ from collections import deque
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from quorate.consensus import Event, KeyValue, StoreError
 from quorate.core import Backoff, From, NodeLost, Pid, QuorateError, Ref, Timer, current_log, sleep
 from quorate.registry import Singleton
 from quorate.registry.records.keys import RUNNERS
 
+from .declaration import Declaration, manager_name
 from .launcher import PATIENCE_S, Launcher
 from .manager_machine import Admit, Boot, Dismiss, Effect, Grant, ManagerMachine, Record, Refuse, Save, Stop
-from .runner import Runner, manager_name
+from .runner import Runner
 from .status import PoolStatus, to_values
-
-if TYPE_CHECKING:
-    from .pool import Pool
 
 LOGGER = "quorate.pools"
 GRANTED = "granted"
@@ -35,7 +33,7 @@ MAX_SWEEP_S = 120.0  # between the looks for runners without a record
 ATTEMPTS = 3  # of a back end's `stop`
 
 
-def manager_class(pool: "Pool") -> type["Manager"]:
+def manager_class(pool: Declaration) -> type["Manager"]:
     """The class that is exported in place of a pool."""
     name = manager_name(pool.name)
     members = {
@@ -50,7 +48,7 @@ def manager_class(pool: "Pool") -> type["Manager"]:
 class Manager(Singleton[Any]):
     """Hands out the slots of one pool, and starts and stops its runners."""
 
-    _quorate_pool: ClassVar["Pool"]
+    _quorate_pool: ClassVar[Declaration]
 
     def __init__(self) -> None:
         self._callers: dict[str, From[Sequence[Any]]] = {}
@@ -62,10 +60,13 @@ class Manager(Singleton[Any]):
         self._send_away()
         token = node.runtime.entropy.token
         self._is_new = state is None
-        _, self._group, records, *_ = state or (FORMAT, f"{pool.name}-{token(4).hex()}", ())
+        saved: Sequence[Any] = state or [FORMAT, f"{pool.name}-{token(4).hex()}", []]
+        self._group: str = saved[1]
         self._version: str = node.version
         self._machine = ManagerMachine(pool, node.name, self._version, f"{self._group}-{token(3).hex()}")
-        self._machine.adopt(Record(*one[:3]) for one in records)
+        self._machine.adopt(Record(*one[:3]) for one in saved[2])
+        # The revision at which this node has started. Without a version, an earlier runner may have other code.
+        self._born = max((one.since for one in node.singletons.members() if one.node == node.name), default=0)
         self._launcher = Launcher(node.kernel, pool, self._group)
         self._pids: dict[str, Pid] = {}  # of the runners that are present
         self._talks: dict[str, asyncio.Task[None]] = {}  # with each of those
@@ -159,9 +160,9 @@ class Manager(Singleton[Any]):
             del self._pids[id]
             self._talk(id, None)
             self._machine.vanished(id)
-        if pid is not None and id not in self._pids:
+        if item is not None and pid is not None and id not in self._pids:
             self._pids[id] = pid
-            self._machine.appeared(id, pid.node)
+            self._machine.appeared(id, pid.node, older=item.create_revision < self._born)
 
     def _act(self) -> None:
         if self._tasks is None:

@@ -19,11 +19,12 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 
 from quorate.core.goals import reachable
 from quorate.core.runtime.backoff import backoff_s
 
+from .declaration import Declaration
 from .status import PoolStatus, RunnerStatus, Stage
 
 GRANT_S = 2.0  # after this time, a slot that is neither released nor reported is free again
@@ -31,23 +32,6 @@ FIRST_DELAY_S, MAX_DELAY_S = 0.5, 30.0  # after a failed boot
 FORGET_S = 60.0  # after the delay, failed boots are forgotten unless there is another
 
 Refusal = Literal["again", "full", "boot"]
-
-
-class Limits(Protocol):
-    """The part of `Pool` that the machine uses."""
-
-    @property
-    def name(self) -> str: ...
-    @property
-    def min(self) -> int: ...
-    @property
-    def max(self) -> int: ...
-    @property
-    def max_concurrency(self) -> int: ...
-    @property
-    def idle_s(self) -> float: ...
-    @property
-    def max_waiting(self) -> int: ...
 
 
 class Record(NamedTuple):
@@ -156,7 +140,7 @@ class ManagerMachine:
     It is the manager on the node `node`, whose `version` the `min` runners have. The ids of new runners begin with `prefix`.
     """
 
-    def __init__(self, limits: Limits, node: str, version: str, prefix: str) -> None:
+    def __init__(self, limits: Declaration, node: str, version: str, prefix: str) -> None:
         self.effects: deque[Effect] = deque()
         self._limits, self._node, self._version, self._prefix = limits, node, version, prefix
         self._runners: dict[str, _Runner] = {}
@@ -235,8 +219,8 @@ class ManagerMachine:
                 reachable("pools: the back end has a runner without a record")
                 self.effects.append(Stop(id, self._node))
 
-    def appeared(self, id: str, node: str) -> None:
-        """A runner has written its key."""
+    def appeared(self, id: str, node: str, *, older: bool = False) -> None:
+        """A runner has written its key. If it is `older` than this node, and has no version, it may have outdated code."""
         runner = self._runners.get(id)
         if runner is None or runner.stage != "starting" or runner.node:
             reachable("pools: a runner joins too late, and is refused")
@@ -246,7 +230,7 @@ class ManagerMachine:
             return
         runner.node, runner.present = node, True
         if runner.adopted:  # it may be at work, so it has no deadline for its boot
-            runner.stage = "ready"
+            runner.stage = "draining" if older and not runner.record.version else "ready"
         reachable("pools: a runner is about to be admitted")
         self.effects.append(Admit(id))
 

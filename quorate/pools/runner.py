@@ -8,9 +8,9 @@ The `Runner` process is gated by that session, as a singleton is, and so is all 
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from quorate.consensus import Get, Put, SessionLost, Store, StoreError, absent
 from quorate.core import (
@@ -42,14 +42,11 @@ from quorate.core.values.pid import SHUTDOWN
 from quorate.core.values.text import exception_parts
 from quorate.registry.records.keys import RUNNERS
 
+from .declaration import Declaration, exported_pool
 from .errors import RunnerLost
 from .orders import Orders
 from .workers import Workers, blocks
 
-if TYPE_CHECKING:
-    from .pool import Pool
-
-MANAGERS = "quorate.pool."
 RUN, DETACH, SERVER = "run", "detach", "server"  # kinds of work
 DONE, REFUSED, INVALID, LOST, EXITED, UNSENT = range(
     6
@@ -77,21 +74,6 @@ class Member(Protocol):
     @property
     def version(self) -> str: ...
     async def ready(self, *, timeout_s: float = ...) -> None: ...
-
-
-def manager_name(pool: str) -> str:
-    """The name of a pool's manager, and of its class."""
-    return MANAGERS + pool
-
-
-def exported_pool(node: ProcessNode, name: str) -> "Pool":
-    """Raises `ConfigError`."""
-    pool: Pool | None = getattr(node.exports.startable(manager_name(name)), "_quorate_pool", None)
-    if pool is None:
-        raise ConfigError(
-            f"{node.name} does not export the pool {name!r}: add the Pool to the `exports` of its Node"
-        )
-    return pool
 
 
 async def serve(
@@ -235,7 +217,7 @@ class _Work:
 class Runner(GenServer):
     """The process that callers and the manager talk to. Each work has a process of its own, except for streams."""
 
-    def __init__(self, life: _Life, pool: "Pool") -> None:
+    def __init__(self, life: _Life, pool: Declaration) -> None:
         self.admitted = asyncio.Event()
         self._life, self._node, self._pool = life, life.node, pool
         self._clock = life.node.runtime.clock
@@ -340,7 +322,7 @@ class Runner(GenServer):
         if (refusal := self._refusal(ticket, name, thing)) is not None:
             return refusal
         work = self._begin(ticket, None if kind == DETACH else node, caller)
-        body = self._hold if kind == SERVER else self._call
+        body: Callable[..., Awaitable[Reply]] = self._hold if kind == SERVER else self._call
         work.pid = start_task(self._node.kernel, body, (work, thing, args, kwargs), {}, work, None).pid
         if kind != RUN:
             self._report()

@@ -9,11 +9,11 @@ from quorate.core import ConfigError, ProcessNode, QuorateError
 from quorate.core.runtime.background import BackgroundTasks
 from quorate.registry import Singletons
 
+from .declaration import MANAGERS, Declaration, exported_pool, manager_name
 from .handle import PoolRef
 from .launcher import serve_backends
 from .manager import Manager
 from .pool import Pool
-from .runner import MANAGERS, exported_pool, manager_name
 from .slots import Slots
 from .status import PoolStatus, from_values
 
@@ -33,7 +33,7 @@ class Pools:
     ) -> None:
         self._node, self._singletons, self._version, self._contacts = node, singletons, version, contacts
         self._session = session
-        self._refs: dict[str, tuple[Pool, PoolRef]] = {}
+        self._refs: dict[str, tuple[Declaration, PoolRef]] = {}
         self._tasks = BackgroundTasks(node.kernel.loop)
         serve_backends(node, contacts, self._tasks)
 

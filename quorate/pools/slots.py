@@ -5,19 +5,16 @@ If no other caller waits, the node keeps a slot for `REUSE_S` after its grant. S
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.consensus import Session, StoreError
 from quorate.core import CallError, Pid, ProcessNode, QuorateError, Ref, sleep
 from quorate.core.runtime.backoff import backoff_s
 from quorate.registry import DoesNotStart, Name, Singletons
 
+from .declaration import Declaration, manager_name
 from .errors import BootFailed, PoolError, PoolFull, PoolTimeout
 from .manager import GRANTED, Manager
-from .runner import manager_name
-
-if TYPE_CHECKING:
-    from .pool import Pool
 
 REUSE_S = 0.05
 RETRY_S = 0.05
@@ -59,7 +56,12 @@ class Slots:
     """`version` is None for a client, which uses that of the manager."""
 
     def __init__(
-        self, node: ProcessNode, session: Session, singletons: Singletons, pool: "Pool", version: str | None
+        self,
+        node: ProcessNode,
+        session: Session,
+        singletons: Singletons,
+        pool: Declaration,
+        version: str | None,
     ) -> None:
         self._node, self._singletons, self._pool, self._version = node, singletons, pool, version
         self._clock = node.runtime.clock

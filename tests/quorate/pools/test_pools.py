@@ -368,6 +368,32 @@ async def test_a_caller_that_may_not_link_with_runners_is_told_so(s):
         await s.run(nap, 1)
 
 
+@long
+@scene(min=1, max=1)
+async def test_a_restart_without_a_version_replaces_the_runners_after_their_work(s):
+    voter = s.sim.names[0]
+    await s.on(lambda pool: pool.detach(nap, "old", 8))
+    await s.restart(voter)
+    assert await s.run(nap, "new") == "new"
+    assert events == [("began", "old"), ("ended", "old"), ("began", "new"), ("ended", "new")]
+    assert s.runners.running() == list(s.runners.launches)[1:] != []
+
+
+@quorate.only_one("loop")
+async def loop(own):
+    await asyncio.Event().wait()
+
+
+@long
+@scene()
+async def test_the_exports_of_a_runner_declare_no_singleton(s):
+    caller = s.name("caller")
+    for roles, declared in ((["quorate-runner"], False), ([], True)):
+        await s.restart(caller, weight=0, roles=roles, exports=[loop])
+        await s.sim.run_for(3)
+        assert (s.sim.node(caller).singletons.status_of("loop") is not None) == declared
+
+
 @scene()
 async def test_first_mistakes_name_their_cure(s):
     async def work(pool):
