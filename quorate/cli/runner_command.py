@@ -29,14 +29,10 @@ from .failures import DONE, FAILED, UNREACHABLE, complain, exit_code, is_expecte
 from .imports import load, no_programs, search_here
 
 EXIT_S = 15.0  # for the node to close and the application's threads to end
-<<<<<<< Updated upstream
-_TARGET_VARIABLE = "QUORATE_RUNNER_NODE"  # for the runner's children
 _MERGED = (
     "original_context",
     "nested_context",
 )  # FastAPI merges its lifespans in a closure, with these names
-=======
->>>>>>> Stashed changes
 
 
 def run(runner: asyncio.Runner, first: Worker | None, target: str, host: str | None) -> int:
