@@ -196,6 +196,8 @@ class Program:
             return real(queue, block, timeout)
         place = self.place()
         if CURRENT.thread is None:
+            if place.group is None and not self.has_threads:  # the test waits for a real thread of its own
+                return real(queue, block, timeout)
             if timeout is None or place.group is None:
                 raise NotSimulated("a wait for a thread that blocks the event loop")
             self.sleep(timeout)
