@@ -13,7 +13,7 @@ import typer
 
 from . import calls, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
-from .rows import failover, messages, names, scale, simulation, sql, writes
+from .rows import failover, messages, names, pools, scale, simulation, sql, writes
 from .site import TINY, Size
 
 ROW_LIMIT_S = 300.0
@@ -24,6 +24,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "local": messages.local_rows,
     "failover": failover.rows,
     "sql": sql.rows,
+    "pools": pools.rows,
     "scale": scale.rows,
     "simulation": simulation.rows,
 }

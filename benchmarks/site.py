@@ -115,6 +115,7 @@ class Site:
     def __init__(self, size: Size, checkout: Path = CHECKOUT) -> None:
         self.size = size
         self.stack = AsyncExitStack()
+        self.at_finish: list[Callable[[], Awaitable[object]]] = []  # they run while all processes still live
         self._checkout = checkout.resolve()
         self._shared: dict[object, Any] = {}
         self._workers: list[Worker] = []
@@ -166,6 +167,7 @@ class Site:
 
     async def finish(self) -> float | None:
         """Return the longest turn of any node in milliseconds, or `None` if there was no node."""
+        await asyncio.gather(*(step() for step in self.at_finish))
         while self._workers:
             await self.retire(self._workers[0])
         return max((turn_ms for turn_ms in self._turns_ms if turn_ms is not None), default=None)
