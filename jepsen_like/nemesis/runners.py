@@ -171,12 +171,12 @@ class _Echo:
             others = stream.sample(others, 1 + stream.below(len(others)))
         if sim.has_database and kind == "cut-off":
             undo.enter_context(sim.database.trouble("silent", nodes=[runner]))
-        outwards = stream.chance(0.5)
+        outwards, resets = stream.chance(0.5), kind == "reset" or stream.chance(0.5)
         for other in others:
             ends = (runner, other) if outwards else (other, runner)
-            if kind == "reset":
+            if resets:  # so the link is lost long before the session
                 sim.reset(*ends)
-            else:
+            if kind != "reset":
                 sim.cut(*ends, one_way=kind == "cut-one-way")
                 undo.callback(sim.mend, *ends, one_way=kind == "cut-one-way")
 

@@ -199,13 +199,14 @@ class PoolsWorkload(Workload):
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         clients, kinds = CLIENTS_PER_NODE * len(nodes), stream.sample(KINDS, 4 + stream.below(len(KINDS) - 3))
         ops: list[PlannedOp] = []
+        long = stream.choice((0.05, 0.15, 0.4))  # the share of the calls that take seconds
         at_s, gap_at_s = 0.0, stream.uniform(*BURST_S)
         while (at_s := at_s + stream.uniform(0.0, 2.0 / rate)) < time_s:
             if at_s > gap_at_s:
                 at_s += stream.uniform(*GAP_S)
                 gap_at_s = at_s + stream.uniform(*BURST_S)
                 continue
-            kind, steps = stream.choice(kinds), 1 + stream.below(40 if stream.chance(0.1) else 5)
+            kind, steps = stream.choice(kinds), 1 + stream.below(50 if stream.chance(long) else 5)
             if stream.chance(EVICTIONS):
                 kind = "evicted awaiting"
             call = {"id": len(ops) + 1, "kind": kind, "steps": steps}
@@ -281,9 +282,11 @@ class PoolsWorkload(Workload):
         sim.loop.call_soon(_restart, sim, node, sim.boot(node), context=sim.network.world)
 
     async def settle(self, context: RunContext) -> None:
-        """Probe the pool from every node. Then leave it alone, and record which runners stay."""
+        """Probe the pool from every node, and give it work. Then leave it alone, and record which runners stay."""
         runners = context.sim.runners
-        await on_all(context, self._probe)
+        for number, node in enumerate(await on_all(context, self._probe), 1):
+            last = PlannedOp(0.0, 0, "call", "work", {"id": -number, "kind": "run blocking", "steps": 1})
+            await context.on(node, self.act, context.new_process(), last)
         until_s = context.now + QUIET_S
         while context.now < until_s and (runners.late or len(runners.existing()) != self._pool.min):
             await context.sleep(STEP_S)
