@@ -13,7 +13,7 @@ from contextvars import copy_context
 from typing import Any, ClassVar
 
 from quorate.consensus import Event, KeyValue, StoreError
-from quorate.core import Backoff, From, NodeLost, Pid, QuorateError, Ref, Timer, current_log, sleep
+from quorate.core import Backoff, From, NodeLost, Pid, QuorateError, Ref, Timer, current_log, sleep, timeout
 from quorate.registry import Singleton
 from quorate.registry.records.keys import RUNNERS
 
@@ -281,11 +281,10 @@ class Manager(Singleton[Any]):
                 return f"has not joined the cluster within {self._quorate_pool.boot_s:g} s (boot_s)"
             await sleep(self._clock, min(backoff.next_s(), left_s + 0.001))
             if record.id not in self._pids and self._machine.is_starting(record.id):
-                with suppress(QuorateError):
-                    if (
-                        record.id not in await self._launcher.list(record.starter)
-                        and record.id not in self._pids
-                    ):
+                with suppress(QuorateError, TimeoutError):
+                    async with timeout(self._clock, until - self._clock.monotonic()):
+                        listed = await self._launcher.list(record.starter)
+                    if record.id not in listed and record.id not in self._pids:
                         return "has exited before it was ready"
         return ""
 

@@ -140,7 +140,7 @@ async def test_a_pool_grows_to_its_max_serves_in_order_and_shrinks_to_nothing(s)
     assert (status.waiting, [one.busy for one in status.runners]) == (4, [1, 1])
     assert await asyncio.gather(*calls) == list(range(6))
     assert [label for what, label in events if what == "began"][2:] == [2, 3, 4, 5]
-    assert len(s.runners.launches) == 2
+    assert len(s.runners.versions) == 2
     await s.until(lambda: not s.runners.existing(), 5)
 
 
@@ -164,7 +164,7 @@ async def test_calls_in_sequence_use_one_runner_and_functions_of_all_kinds_work(
             assert [one async for one in pool.stream(cancels_itself)]
 
     await s.on(work)
-    assert len(s.runners.launches) == 1
+    assert len(s.runners.versions) == 1
 
 
 @scene(max=1, max_waiting=1, wait_s=3)
@@ -232,7 +232,7 @@ async def test_a_runner_that_dies_in_its_boot_is_reported_quickly_and_with_back_
         with pytest.raises(quorate.BootFailed):
             await s.run(nap, 1)
         await s.sim.run_for(0.1)
-    assert (await s.status()).failed_boots == len(s.runners.launches) <= 5
+    assert (await s.status()).failed_boots == len(s.runners.versions) <= 5
     s.runners.troubles.clear()
     await s.sim.run_for(8)
     assert await s.run(nap, 1) == 1
@@ -249,13 +249,25 @@ async def test_a_runner_that_never_joins_is_stopped(s):
 
 
 @long
+@scene(boot_s=2)
+async def test_a_back_end_that_hangs_does_not_stretch_the_boot(s):
+    s.runners.troubles["stuck"] = 1
+    call, began = s.run(nap, 1), s.sim.now
+    await s.until(s.runners.existing)
+    s.runners.troubles["hang"] = 1
+    with pytest.raises(quorate.BootFailed, match="within 2 s"):
+        await call
+    assert s.sim.now - began < 7  # with the wait for its output
+
+
+@long
 @scene()
 async def test_a_start_that_lands_late_is_stopped(s):
     s.runners.troubles["late"] = 1
     with pytest.raises(quorate.BootFailed, match="connection to the simulated platform broke"):
         await s.run(nap, 1)
     s.runners.troubles.clear()
-    await s.until(lambda: s.runners.launches)
+    await s.until(lambda: s.runners.versions)
     await s.until(lambda: not s.runners.existing(), 5)
     assert not events
 
@@ -297,7 +309,7 @@ async def test_a_new_manager_adopts_a_runner_and_the_waiting_callers_keep_their_
     s.sim.kill(await s.manager())
     assert await asyncio.gather(*calls) == [0, 1, 2, 3]
     assert events == [(what, label) for label in range(4) for what in ("began", "ended")]
-    assert len(s.runners.launches) == 1
+    assert len(s.runners.versions) == 1
     await s.until(lambda: not s.runners.existing(), 10)
 
 
@@ -306,7 +318,7 @@ async def test_a_new_manager_adopts_a_runner_and_the_waiting_callers_keep_their_
 async def test_min_runners_stay_until_there_is_no_manager(s):
     await s.until(s.runners.running)
     await s.sim.run_for(15)
-    assert s.runners.running() == list(s.runners.launches)
+    assert s.runners.running() == list(s.runners.versions)
     voter = s.sim.names[0]
     await s.sim.start(voter, s.sim.node(voter).singletons.pause(MANAGER))
     await s.until(lambda: not s.runners.existing(), 10)
@@ -321,7 +333,7 @@ async def test_in_a_deploy_an_old_runner_finishes_its_work_and_makes_room(s):
     await s.restart(s.name("caller"), version="2", weight=0)
     assert await asyncio.gather(old, s.run(nap, "new")) == ["old", "new"]
     assert events == [("began", "old"), ("ended", "old"), ("began", "new"), ("ended", "new")]
-    assert [one.version for one in s.runners.launches.values()] == ["", "2"]
+    assert list(s.runners.versions.values()) == ["", "2"]
     await s.restart(voter, version="2")
     await s.sim.run_for(20)
     assert [(one.version, one.stage) for one in (await s.status()).runners] == [("2", "ready")]
@@ -334,7 +346,7 @@ async def test_a_runner_that_is_told_to_stop_finishes_its_work(s):
     await s.until(lambda: events)
     s.runners.terminate(s.runners.running()[0])
     assert await asyncio.gather(first, s.run(nap, 2)) == [1, 2]
-    assert len(s.runners.launches) == 2
+    assert len(s.runners.versions) == 2
 
 
 @long
@@ -355,7 +367,7 @@ async def test_a_manager_that_is_drained_hands_over_without_waiting_for_its_call
     await s.sim.stop(await s.manager())
     assert s.sim.now - began < 3
     assert await asyncio.gather(*calls) == [0, 1]
-    assert len(s.runners.launches) == 1
+    assert len(s.runners.versions) == 1
 
 
 @long
@@ -376,7 +388,7 @@ async def test_a_restart_without_a_version_replaces_the_runners_after_their_work
     await s.restart(voter)
     assert await s.run(nap, "new") == "new"
     assert events == [("began", "old"), ("ended", "old"), ("began", "new"), ("ended", "new")]
-    assert s.runners.running() == list(s.runners.launches)[1:] != []
+    assert s.runners.running() == list(s.runners.versions)[1:] != []
 
 
 @quorate.only_one("loop")
