@@ -192,8 +192,14 @@ class Deadlines:
         try:
             if begin is not None:
                 begin(call)
-                if call.future.done():  # yield even so, so that a polling caller cannot starve the others
-                    await asyncio.sleep(0)
+                future = call.future
+                if future.done():  # yield even so, so that a polling caller cannot starve the others
+                    try:
+                        await asyncio.sleep(0)
+                    except BaseException:
+                        if not future.cancelled():
+                            future.exception()  # or asyncio logs that it was never retrieved
+                        raise
             return await call.future
         except BaseException:
             call.close()
