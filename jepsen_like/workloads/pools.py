@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from quorate.consensus import Event, StoreError
-from quorate.core import CallError, Exit, GenServer, Process, RemoteError
+from quorate.core import CallError, Exit, GenServer, Process, RemoteError, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.checkers import check_liveness
 from quorate.jepsen_like.checkers.pools import check_pool
@@ -73,9 +73,15 @@ def _steps(id_: int, count: int | None) -> Iterator[int]:
     return _effects().steps(id_, count)
 
 
+async def _step() -> None:
+    clock = running_program().place().clock
+    assert clock is not None
+    await sleep(clock, STEP_S)
+
+
 async def awaiting(id_: int, count: int | None) -> int | None:
     for _ in _steps(id_, count):
-        await asyncio.sleep(STEP_S)
+        await _step()
     return count
 
 
@@ -97,7 +103,7 @@ def blocking_again(id_: int, count: int | None) -> int | None:
 
 async def awaiting_items(id_: int, count: int | None) -> AsyncIterator[int]:
     for step in _steps(id_, count):
-        await asyncio.sleep(STEP_S)
+        await _step()
         yield step
 
 
@@ -345,7 +351,8 @@ class _Call:
     async def _cancel(self, call: Awaitable[object]) -> None:
         """Give up after a time, whether the call waits for a slot or works."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(call, 4 * self._for_s)
+            async with timeout(self._node.runtime.clock, 4 * self._for_s):
+                await call
 
     async def _close_stream(self) -> None:
         async with aclosing(self._pool.stream(_GENERATORS[self._what], *self._args)) as items:
@@ -355,7 +362,7 @@ class _Call:
 
     async def _use_server(self) -> None:
         ticker = await self._pool.start_server(Ticker, self._id)
-        await asyncio.sleep(self._for_s)
+        await sleep(self._node.runtime.clock, self._for_s)
         with suppress(CallError):  # its outcome is not that of the start
             await ticker.call(Ticker.stop)
 
@@ -366,7 +373,7 @@ class _Call:
         async def caller(process: Process) -> None:
             try:
                 await start()
-                await asyncio.sleep(self._for_s)
+                await sleep(self._node.runtime.clock, self._for_s)
             except Exception as error:  # noqa: BLE001 -- the client judges it
                 if not done.done():
                     done.set_exception(error)
