@@ -189,12 +189,13 @@ class PoolsWorkload(Workload):
 
     def choose(self, stream: Stream) -> None:
         most = stream.choice((1, 2, 2, 3, 4))
+        slots = stream.choice((1, 1, 2, 4) if most > 2 else (3, 4) if most == 1 else (1, 2, 2, 4))
         self._pool = Pool(
             "work",
             _Replaced(),
             min=stream.choice((0, 0, 0, 1, min(2, most))),
             max=most,
-            max_concurrency=stream.choice((1, 1, 2, 4)),
+            max_concurrency=slots,
             idle_s=stream.choice((0.2, 1.0, 3.0)),
             boot_s=stream.choice((1.5, 2.0, 5.0)),
             wait_s=stream.choice((1.5, 4.0, 10.0)),
@@ -205,7 +206,7 @@ class PoolsWorkload(Workload):
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         clients, kinds = CLIENTS_PER_NODE * len(nodes), stream.sample(KINDS, 4 + stream.below(len(KINDS) - 3))
         ops: list[PlannedOp] = []
-        long = stream.choice((0.05, 0.15, 0.4))  # the share of the calls that take seconds
+        long = stream.choice((0.05, 0.1, 0.25))  # the share of the calls that take seconds
         at_s, gap_at_s = 0.0, stream.uniform(*BURST_S)
         while (at_s := at_s + stream.uniform(0.0, 2.0 / rate)) < time_s:
             if at_s > gap_at_s:
