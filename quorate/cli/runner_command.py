@@ -66,7 +66,7 @@ def _run(runner: asyncio.Runner, first: Worker | None, target: str, host: str | 
 def run_child(target: str) -> None:
     """The program of a child that runs the runner's `def` functions."""
     search_here()
-    workers.work(lambda: application_node(target).exports)
+    workers.work(lambda: ((node := application_node(target)).exports, node.version))
 
 
 def application_node(target: str) -> Node:

@@ -12,6 +12,7 @@ Invariants:
 * A runner is started only after its record is saved, and admitted only while it has a record.
 * A record goes only when its runner is not present, so it cannot work.
 * The callers of one version get their slots in the order in which they began to wait.
+* While a version starves, no later caller of another version gets a slot. So the first runner that can be free makes room.
 """
 
 import math
@@ -30,6 +31,7 @@ from .status import PoolStatus, RunnerStatus, Stage
 GRANT_S = 2.0  # after this time, a slot that is neither released nor reported is free again
 FIRST_DELAY_S, MAX_DELAY_S = 0.5, 30.0  # after a failed boot
 FORGET_S = 60.0  # after the delay, failed boots are forgotten unless there is another
+PATIENCE = 0.25  # of `wait_s`: then a caller starves even if its version has runners
 
 Refusal = Literal["again", "full", "boot"]
 
@@ -275,8 +277,7 @@ class ManagerMachine:
     def decide(self, now: float) -> float:
         """Add the effects that are due. Returns when to call it again, if nothing happens before."""
         self._expire(now)
-        for version in sorted(self._queues, key=self._queues.__getitem__):
-            self._grant(version, now)
+        self._serve(now)
         idle_until = self._retire(now)
         self._clear_up()
         for version in sorted(self._queues, key=self._queues.__getitem__):
@@ -299,9 +300,29 @@ class ManagerMachine:
                 del runner.grants[ticket]
         self._failures = {key: one for key, one in self._failures.items() if one.until + FORGET_S > now}
 
-    def _grant(self, version: str, now: float) -> None:
+    def _serve(self, now: float) -> None:
+        starved = self._starved(now)
+        for version in sorted(self._queues, key=self._queues.__getitem__):
+            self._grant(version, now, starved)
+        if starved is not None and self._make_room(starved.version, 1):
+            self._serve(now)
+
+    def _starved(self, now: float) -> Waiter | None:
+        """The first caller that depends on a runner of another version to leave, if none is leaving."""
+        if len(self._runners) < self._limits.max:
+            return None
+        for first in sorted(queue[0] for queue in self._queues.values()):
+            own, failure = self._of(first.version), self._failures.get(first.version)
+            patient = now - first.since < PATIENCE * self._limits.wait_s
+            if len(own) == len(self._runners) or (failure is not None and now < failure.until):
+                continue
+            if not any(one.coming or (one.serves and (patient or one.busy < one.slots)) for one in own):
+                return None if self._count("stopping") else first
+        return None
+
+    def _grant(self, version: str, now: float, starved: Waiter | None) -> None:
         free = [one for one in self._of(version) if one.serves and one.busy < one.slots]
-        while free and version in self._queues:
+        while free and version in self._queues and (starved is None or self._queues[version][0] < starved):
             runner, waiter = min(free, key=lambda one: one.busy), self._queues[version][0]
             self._remove(waiter)
             runner.grants[waiter.ticket] = now + GRANT_S
@@ -364,19 +385,16 @@ class ManagerMachine:
             self._runners[record.id] = _Runner(record, limits.max_concurrency)
             self._unsaved = True
         if queue and min(count, wanted) > room:
-            self._make_room(queue[0], min(count, wanted) - room, starves=not (coming or serving or room))
+            self._make_room(version, min(count, wanted) - room - self._count("stopping"))
 
-    def _make_room(self, first: Waiter, count: int, *, starves: bool) -> None:
-        """Dismiss idle runners of other versions. For a version without runners, also drain a busy one, in its turn."""
-        others = [one for one in self._runners.values() if one.serves and one.record.version != first.version]
-        count -= self._count("stopping")
-        for runner in [one for one in others if not one.busy][: max(0, count)]:
+    def _make_room(self, version: str, count: int) -> bool:
+        """Dismiss up to `count` idle runners of other versions. Returns whether there was one."""
+        others = [one for one in self._runners.values() if one.serves and one.record.version != version]
+        idle = [one for one in others if not one.busy][: max(0, count)]
+        for runner in idle:
             reachable("pools: an idle runner makes room for another version")
             self._dismiss(runner)
-        if starves and not self._count("draining", "stopping"):
-            later = [one for one in others if self._queues.get(one.record.version, [first])[0] >= first]
-            if later:
-                min(later, key=lambda one: one.busy).stage = "draining"
+        return bool(idle)
 
     def _save(self) -> None:
         if self._unsaved and not self._saving:

@@ -45,7 +45,7 @@ from quorate.registry.records.keys import RUNNERS
 from .declaration import Declaration, exported_pool
 from .errors import RunnerLost
 from .orders import Orders
-from .workers import Workers, blocks
+from .workers import OtherVersion, Workers, blocks
 
 RUN, DETACH, SERVER = "run", "detach", "server"  # kinds of work
 DONE, REFUSED, INVALID, LOST, EXITED, UNSENT = range(
@@ -56,7 +56,12 @@ LEAVE_S = 2.0  # for calls that are under way to a runner that drains, so that t
 RETRY_S = 0.1
 
 Reply = Sequence[Any]
-_OF_WORKERS: dict[type, int] = {RunnerLost: LOST, NotCallable: INVALID, ResultLost: UNSENT}
+_OF_WORKERS: dict[type, int] = {
+    RunnerLost: LOST,
+    NotCallable: INVALID,
+    ResultLost: UNSENT,
+    OtherVersion: REFUSED,
+}
 
 
 class Ending(NamedTuple):
@@ -103,7 +108,7 @@ class _Life:
     def __init__(self, node: Any, orders: Orders, first: Worker | None) -> None:
         self.node: ProcessNode = node
         self.ending: asyncio.Future[Ending] = self.node.kernel.loop.create_future()
-        self.workers = Workers(node, self._lasts_s, first)
+        self.workers = Workers(node, self._lasts_s, first, orders.version)
         self._member: Member = node
         self._orders = orders
         self._clock = self.node.runtime.clock
@@ -201,6 +206,11 @@ class _Work:
     def tell(self, *reply: object) -> None:
         if self.caller is not None:
             self.caller.reply(reply)
+
+    def accept(self) -> None:
+        """Let the caller of detached work go."""
+        self.tell(DONE, None)
+        self.caller = None
 
     def reply(self, value: Any) -> None:
         self.runner._ended(self)
@@ -327,8 +337,10 @@ class Runner(GenServer):
         if kind != RUN:
             self._report()
         if kind == DETACH:
-            work.caller, work.reported = None, True
-            return DONE, None
+            work.reported = True
+            if not blocks(thing):  # otherwise, a child has to accept it
+                work.caller = None
+                return DONE, None
         return caller.later()
 
     @reentrant
@@ -357,7 +369,7 @@ class Runner(GenServer):
                 raise
             if not blocks(fn) or type(error) not in _OF_WORKERS:
                 raise CallerError(RemoteError(*exception_parts(error))) from None
-            yield _OF_WORKERS[type(error)], str(error)
+            yield self._failure(error)
         finally:
             self._ended(work)
 
@@ -407,11 +419,17 @@ class Runner(GenServer):
         if not blocks(fn):
             return DONE, await fn(*args, **kwargs)
         try:
-            return DONE, await self._life.workers.call(fn, args, kwargs)
-        except (RunnerLost, NotCallable, ResultLost) as error:
+            return DONE, await self._life.workers.call(fn, args, kwargs, None if work.node else work.accept)
+        except (RunnerLost, NotCallable, ResultLost, OtherVersion) as error:
             if work.caller is None:
                 raise  # so that it is logged
-            return _OF_WORKERS[type(error)], str(error)
+            return self._failure(error)
+
+    def _failure(self, error: BaseException) -> Reply:
+        """The reply for an error of `Workers`."""
+        if isinstance(error, OtherVersion):
+            self._leave(str(error), LEAVE_S)
+        return _OF_WORKERS[type(error)], str(error)
 
     async def _hold(
         self, work: _Work, server: Callable[..., GenServer], args: tuple[Any, ...], kwargs: Mapping[str, Any]

@@ -1,9 +1,10 @@
 """The child processes of a runner, for `def` functions and `def` generators. Both sides are here.
 
 Blocking work in the runner's own process would cost it its links and its session. A child imports the same application as the
-runner, so it has the same exports, and finds a function by its exported name. The runner sends `CALL`, or `OPEN` and then `NEXT`
-for each further item, or `CLOSE`. The child answers each message with one. Invariants:
+runner, so it has the same exports, and finds a function by its exported name. The runner first asks for its `VERSION`. Then it
+sends `CALL`, or `OPEN` and then `NEXT` for each further item, or `CLOSE`. The child answers each message with one. Invariants:
 
+* A child gets work only if it has the runner's version. The files may have changed since the runner has imported them.
 * A child does one call at a time, and only while the runner's session certainly lives. Before its first call it only imports.
 * When a call ends, its function no longer runs: the child is idle, or nothing is left of it.
 """
@@ -37,7 +38,7 @@ from quorate.core.values.text import exception_parts
 
 from .errors import RunnerLost
 
-CALL, OPEN, NEXT, CLOSE = range(4)
+CALL, OPEN, NEXT, CLOSE, VERSION = range(5)
 VALUE, DONE, RAISED, LOST, REFUSED, BROKEN = range(6)
 
 
@@ -49,6 +50,10 @@ def blocks(fn: object) -> bool:
         and not (inspect.iscoroutinefunction(fn) or inspect.isasyncgenfunction(fn))
         and declared(fn) is fn
     )
+
+
+class OtherVersion(Exception):
+    """A new child has imported another version than the runner's. It got no work."""
 
 
 class Host(Protocol):
@@ -67,8 +72,11 @@ class Workers:
     `lasts_s()` is for how many seconds the session certainly lasts. All real children run the `main` of `first`.
     """
 
-    def __init__(self, node: Host, lasts_s: Callable[[], float], first: Worker | None = None) -> None:
+    def __init__(
+        self, node: Host, lasts_s: Callable[[], float], first: Worker | None = None, version: str = ""
+    ) -> None:
         self._node = node
+        self._version = version
         self._lasts_s = lasts_s
         self._main = None if first is None else first.main
         self._all = [] if first is None else [first]
@@ -84,13 +92,23 @@ class Workers:
             while self._idle:
                 self._idle.pop().child.kill()
 
-    async def call(self, fn: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    async def call(
+        self,
+        fn: Callable[..., object],
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        accepted: Callable[[], None] | None = None,
+    ) -> Any:
         """Return the result of an exported function. If this is cancelled, it stops the child, and waits for its end.
 
-        Raises `RemoteError` if the function raised, `ResultLost`, `RunnerLost` if the child has died, and `NotCallable`.
+        `accepted` is called when a child is ready for it. Raises `RemoteError` if the function raised, `ResultLost`, `RunnerLost`
+        if the child has died, `NotCallable` and `OtherVersion`.
         """
         request = self._request(CALL, fn, args, kwargs)
-        worker = self._take()
+        if not (worker := self._idle_worker()).leased:
+            await self._admit(worker, fn)
+        if accepted is not None:
+            accepted()
         reply = await self._ask(worker, request, fn)
         self._idle.append(worker)
         return self._value(reply)
@@ -100,7 +118,8 @@ class Workers:
     ) -> AsyncGenerator[Any, None]:
         """Yield the items of an exported generator, which runs only while its next item is awaited. Raises as `call` does."""
         request = self._request(OPEN, fn, args, kwargs)
-        worker = self._take()
+        if not (worker := self._idle_worker()).leased:
+            await self._admit(worker, fn)
         while (reply := await self._ask(worker, request, fn))[0] == VALUE:
             try:
                 yield self._value(reply)
@@ -131,15 +150,16 @@ class Workers:
         data = kernel.codec.encode_attached([list(args), dict(kwargs)], attachments, "arguments")
         return [verb, kernel.exports.name_of(fn), data, *attachments]
 
-    def _take(self) -> Worker:
-        worker = self._idle_worker()
-        if not worker.leased:
-            try:
-                worker.child.lease(self._lasts_s)
-            except OSError as error:
-                raise _not_started(error) from error
-            worker.leased = True
-        return worker
+    async def _admit(self, worker: Worker, fn: object) -> None:
+        """Prepare a child for its first call."""
+        try:
+            worker.child.lease(self._lasts_s)
+        except OSError as error:
+            raise _not_started(error) from error
+        worker.leased = True
+        if (found := (await self._ask(worker, [VERSION], fn))[1]) != self._version:
+            worker.child.kill()
+            raise OtherVersion(f"its files now have the version {found!r}, and not {self._version!r}")
 
     def _idle_worker(self) -> Worker:
         while self._idle:
@@ -149,7 +169,7 @@ class Workers:
             raise _not_started("the runner is stopping")
         if (simulated := self._node.runtime.start_child) is not None:
             exports = self._node.kernel.exports
-            worker = Worker(partial(work, lambda: exports), simulated)
+            worker = Worker(partial(work, lambda: (exports, self._version)), simulated)
         elif self._main is None:
             raise _not_started("that needs `quorate runner`, and is not possible on Windows")
         else:
@@ -212,10 +232,10 @@ def _lost(why: object) -> ResultLost:
     return ResultLost(f"the call was carried out, but its result cannot be sent: {why}")
 
 
-def work(load: Callable[[], Exports], parent: ToParent | None = None) -> None:
-    """The child's side. `load` imports the application, and returns its exports. A simulation passes its own `parent`."""
+def work(load: Callable[[], tuple[Exports, str]], parent: ToParent | None = None) -> None:
+    """The child's side. `load` imports the application, and returns its exports and version. A simulation passes its own `parent`."""
     try:
-        exports = load()
+        exports, version = load()
     except (Exception, SystemExit):  # noqa: BLE001 -- whatever the application's import raises
         why = traceback.format_exc().rstrip()[-10_000:]
         parent = parent or Parent()
@@ -225,7 +245,7 @@ def work(load: Callable[[], Exports], parent: ToParent | None = None) -> None:
         return
     parent = parent or Parent()
     parent.take_charge()
-    calls = _Calls(exports, parent)
+    calls = _Calls(exports, version, parent)
     try:
         while not parent.terminated:
             calls.answer(parent.receive())
@@ -240,7 +260,8 @@ def work(load: Callable[[], Exports], parent: ToParent | None = None) -> None:
 class _Calls:
     """Runs the functions in a child."""
 
-    def __init__(self, exports: Exports, parent: ToParent) -> None:
+    def __init__(self, exports: Exports, version: str, parent: ToParent) -> None:
+        self._version = version
         self._parent = parent
         self._functions = {exports.name_of(one): one for one in exports.exported if blocks(one)}
         self._codec = Codec(exports, elements_limit=sys.maxsize)  # the runner applies its own limit
@@ -271,6 +292,8 @@ class _Calls:
         if verb == CLOSE:
             self.close()
             return [DONE]
+        if verb == VERSION:
+            return [VALUE, self._version]
         name = request[1]
         if (fn := self._functions.get(name)) is None:
             why = f"the process for `def` functions has imported the runner's application, which does not export {name} there"

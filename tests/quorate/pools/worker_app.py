@@ -76,7 +76,7 @@ def exports() -> Exports:
 
 
 def main() -> None:
-    workers.work(exports)
+    workers.work(lambda: (exports(), ""))
 
 
 def broken() -> None:

@@ -1,0 +1,68 @@
+"""Two versions in one pool."""
+
+import asyncio
+
+import pytest
+
+from quorate.pools import workers
+
+from .test_pools import Echo, count, double, events, long, nap, scene
+
+
+@pytest.mark.parametrize(
+    "kind", ["run", pytest.param("detach", marks=long), pytest.param("stream", marks=long)]
+)
+def test_a_runner_whose_child_has_another_version_refuses_the_work_and_leaves(monkeypatch, kind):
+    work, versions, began = workers.work, ["2"], []
+
+    def deployed(load, parent):
+        version = versions.pop() if versions else ""
+        work(lambda: (load()[0], version), parent)
+
+    def encoded(self, value, encoded=workers._Calls._encoded):
+        began.append(value)
+        return encoded(self, value)
+
+    monkeypatch.setattr(workers, "work", deployed)
+    monkeypatch.setattr(workers._Calls, "_encoded", encoded)
+
+    async def call(pool):
+        if kind == "stream":
+            await anext(items := pool.stream(count, 1))
+            await items.aclose()
+        else:
+            await getattr(pool, kind)(double, 0)
+
+    @scene(max=1, max_concurrency=2)
+    async def check(s):
+        other = s.run(nap, "other", 2)
+        await s.until(lambda: events)
+        await s.on(call)
+        assert await other == "other"
+        assert s.runners.running() == list(s.runners.versions)[1:] != []
+        await s.sim.run_for(0.5)
+        assert began == [0]
+
+    check()
+
+
+@pytest.mark.parametrize("holder", ["n1", pytest.param("caller", marks=long)])
+def test_a_server_and_old_callers_do_not_starve_the_new_version(holder):
+    async def load(pool):
+        while True:
+            await pool.run(nap, "old", 1)
+
+    @scene(max=2, wait_s=20)
+    async def check(s):
+        await s.restart(s.name("caller"), weight=0, version="2")
+        await s.on(lambda pool: pool.start_server(Echo), holder)
+        loads = [s.on(load, "n1") for _ in range(2)]
+        await s.until(lambda: events)
+        assert await s.run(nap, "new") == "new"
+        events.clear()
+        await s.until(lambda: ("ended", "old") in events, 20)
+        for one in loads:
+            one.cancel()
+        await asyncio.wait(loads)
+
+    check()
