@@ -1,6 +1,7 @@
 """The caller's side of a pool: it gets a slot from the manager, and calls the runner."""
 
 import inspect
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
@@ -9,6 +10,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 from quorate.core import (
     CalleeExited,
     ConfigError,
+    EncodeError,
     GenServer,
     NodeDown,
     NoProcess,
@@ -36,6 +38,8 @@ R = TypeVar("R")
 S = TypeVar("S", bound=GenServer)
 
 REPEATS = 5  # of an idempotent function
+_RESULT = r"(?<=: )result\[1\]"  # where a result is in the runner's reply
+_ITEM = r"(?<=: )(result\[4\]|item)\[1\]"  # the first item comes with the reply that opens the stream
 
 
 class PoolRef:
@@ -158,8 +162,9 @@ class PoolRef:
                 )
             except (NodeDown, NoProcess, CalleeExited) as error:
                 self._broken(fn, name, slot, turn, error)
-            except QuorateError:
+            except QuorateError as error:
                 slots.give_back(slot)
+                self._without_envelope(error, args, kwargs, _RESULT, "result")
                 raise
             except BaseException:
                 self._cancel(slot)
@@ -193,8 +198,9 @@ class PoolRef:
                         return
             except (NodeDown, NoProcess, CalleeExited) as error:
                 self._broken(fn, name, slot, turn, error if position == began else NodeDown(str(error)))
-            except QuorateError:
+            except QuorateError as error:
                 self._slots.release(slot.ticket)
+                self._without_envelope(error, args, kwargs, _ITEM, "item")
                 raise
             else:
                 self._not_done(fn, name, slot, turn, reply[0], reply[1])
@@ -206,6 +212,13 @@ class PoolRef:
             if turn.lost is None:
                 raise
             raise RunnerLost(f"{turn.lost}. It could not run again: {error}") from error
+
+    def _without_envelope(self, error: QuorateError, args: Any, kwargs: Any, place: str, name: str) -> None:
+        """If `error` names a value by its place in the pool's message, raise one that names it as the caller knows it."""
+        if isinstance(error, EncodeError):
+            self._kernel.codec.encode_call(args, kwargs)
+        elif isinstance(error, ResultLost):
+            raise ResultLost(re.sub(place, name, str(error), count=1)) from None
 
     def _broken(self, fn: object, name: str, slot: Slot, turn: Turn, error: QuorateError) -> None:
         """The call has failed. Returns if it is to be made again."""
@@ -230,7 +243,7 @@ class PoolRef:
             self._lost(fn, turn, f"{name} was cut short on the runner {slot.runner.node} ({text})")
 
     def _lost(self, fn: object, turn: Turn, what: str) -> None:
-        turn.repeat(f"{what}, so the outcome is unknown")
+        turn.repeat(what if "outcome is unknown" in what else f"{what}, so the outcome is unknown")
         if not hasattr(fn, "_quorate_idempotent") or turn.repeats > REPEATS:
             raise RunnerLost(turn.lost) from None
         reachable("pools: an idempotent function runs again")

@@ -19,14 +19,25 @@ from quorate.registry.records.keys import RUNNERS
 
 from .declaration import Declaration, manager_name
 from .launcher import PATIENCE_S, Launcher
-from .manager_machine import Admit, Boot, Dismiss, Effect, Grant, ManagerMachine, Record, Refuse, Save, Stop
+from .manager_machine import (
+    BATCH,
+    Admit,
+    Boot,
+    Dismiss,
+    Effect,
+    Grant,
+    ManagerMachine,
+    Record,
+    Refuse,
+    Save,
+    Stop,
+)
 from .runner import Runner
 from .status import PoolStatus, to_values
 
 LOGGER = "quorate.pools"
 GRANTED = "granted"
 FORMAT = 1  # of the checkpoint
-BATCH = 100  # effects in one turn of the loop
 RETRY_S = 0.2
 FIRST_LOOK_S, MAX_LOOK_S = 0.2, 1.0  # between the looks whether a starting runner still exists
 MAX_SWEEP_S = 120.0  # between the looks for runners without a record
@@ -106,9 +117,15 @@ class Manager(Singleton[Any]):
             self._act()
 
     def _send_away(self) -> None:
-        callers, self._callers = self._callers, {}
-        for caller in callers.values():
-            caller.reply(["again", ""])
+        callers, self._callers = deque(self._callers.values()), {}
+
+        def some() -> None:
+            for _ in range(min(BATCH, len(callers))):
+                callers.popleft().reply(["again", ""])
+            if callers:
+                self._clock.call_later(0.001, some)
+
+        some()
 
     # -- the store and the clock ---------------------------------------------------------------------------
 
@@ -172,7 +189,7 @@ class Manager(Singleton[Any]):
         for _ in range(min(BATCH, len(effects))):
             self._carry_out(effects.popleft())
         if effects:
-            self._wake.set()
+            due = now  # in a later turn
         if due < self._due:
             if self._timer is not None:
                 self._timer.cancel()

@@ -20,6 +20,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
 from typing import Literal, NamedTuple
 
 from quorate.core.goals import reachable
@@ -28,6 +29,7 @@ from quorate.core.runtime.backoff import backoff_s
 from .declaration import Declaration
 from .status import PoolStatus, RunnerStatus, Stage
 
+BATCH = 100  # callers that one decision answers, and effects in one turn of the loop
 GRANT_S = 2.0  # after this time, a slot that is neither released nor reported is free again
 FIRST_DELAY_S, MAX_DELAY_S = 0.5, 30.0  # after a failed boot
 FORGET_S = 60.0  # after the delay, failed boots are forgotten unless there is another
@@ -148,6 +150,8 @@ class ManagerMachine:
         self._runners: dict[str, _Runner] = {}
         self._waiters: dict[str, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}  # by version, oldest first, and never empty
+        self._lost: deque[Waiter] = deque()  # their nodes are lost, and they are still to be refused
+        self._answers = 0  # how many more this decision may give
         self._failures: dict[str, _Failure] = {}  # by version
         self._failed_boots = self._asked = self._made = 0
         self._unsaved = self._saving = False
@@ -174,8 +178,7 @@ class ManagerMachine:
 
     def node_lost(self, node: str) -> None:
         """The link to a node is lost. If its callers live, they ask again."""
-        for waiter in [one for one in self._waiters.values() if one.node == node]:
-            self._refuse(waiter, "again")
+        self._lost += [one for one in self._waiters.values() if one.node == node]
 
     # -- runners -------------------------------------------------------------------------------------------
 
@@ -276,8 +279,11 @@ class ManagerMachine:
 
     def decide(self, now: float) -> float:
         """Add the effects that are due. Returns when to call it again, if nothing happens before."""
+        self._answers = BATCH
         self._expire(now)
         self._serve(now)
+        if not self._answers:
+            return now
         idle_until = self._retire(now)
         self._clear_up()
         for version in sorted(self._queues, key=self._queues.__getitem__):
@@ -288,11 +294,14 @@ class ManagerMachine:
         times = [idle_until, *(queue[0].until for queue in self._queues.values())]
         times += [next(iter(one.grants.values())) for one in self._runners.values() if one.grants]
         times += [one.until if one.until > now else one.until + FORGET_S for one in self._failures.values()]
-        return min(times)
+        return min(times) if self._answers else now
 
     def _expire(self, now: float) -> None:
+        while self._lost and self._answers:
+            if (waiter := self._lost.popleft()).ticket in self._waiters:
+                self._refuse(self._waiters[waiter.ticket], "again")
         for queue in list(self._queues.values()):
-            while queue and queue[0].until <= now:
+            while self._answers and queue and queue[0].until <= now:
                 self._refuse(queue[0], "again")
         for runner in self._runners.values():
             while runner.grants and runner.grants[ticket := next(iter(runner.grants))] <= now:
@@ -304,7 +313,7 @@ class ManagerMachine:
         starved = self._starved(now)
         for version in sorted(self._queues, key=self._queues.__getitem__):
             self._grant(version, now, starved)
-        if starved is not None and self._make_room(starved.version, 1):
+        if self._answers and starved is not None and self._make_room(starved.version, 1):
             self._serve(now)
 
     def _starved(self, now: float) -> Waiter | None:
@@ -321,15 +330,17 @@ class ManagerMachine:
         return None
 
     def _grant(self, version: str, now: float, starved: Waiter | None) -> None:
-        free = [one for one in self._of(version) if one.serves and one.busy < one.slots]
-        while free and version in self._queues and (starved is None or self._queues[version][0] < starved):
-            runner, waiter = min(free, key=lambda one: one.busy), self._queues[version][0]
+        queue, own = self._queues[version], enumerate(self._of(version))
+        free = [(one.busy, at, one) for at, one in own if one.serves and one.busy < one.slots]
+        heapify(free)
+        while self._answers and free and queue and (starved is None or queue[0] < starved):
+            (_, at, runner), waiter = heappop(free), queue[0]
             self._remove(waiter)
             runner.grants[waiter.ticket] = now + GRANT_S
             runner.idle_since = None
             self.effects.append(Grant(waiter.ticket, runner.record.id, reusable=not self._waiters))
-            if runner.busy >= runner.slots:
-                free.remove(runner)
+            if runner.busy < runner.slots:
+                heappush(free, (runner.busy, at, runner))
 
     def _retire(self, now: float) -> float:
         """Dismiss the runners that are drained, or idle for too long. Returns when the next one will be."""
@@ -373,7 +384,7 @@ class ManagerMachine:
         count = max(wanted, lacking if version == self._version else 0)
         if (failure := self._failures.get(version)) is not None:
             if now < failure.until:
-                while queue and not coming and not serving:
+                while self._answers and queue and not coming and not serving:
                     self._refuse(queue[0], "boot", failure.text)
                 return
             count = min(count, 0 if coming else 1)
@@ -416,6 +427,7 @@ class ManagerMachine:
         self.effects.append(Refuse(waiter.ticket, why, text))
 
     def _remove(self, waiter: Waiter) -> None:
+        self._answers -= 1
         queue = self._queues[waiter.version]
         del self._waiters[waiter.ticket], queue[bisect_left(queue, waiter)]
         if not queue:

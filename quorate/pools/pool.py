@@ -53,8 +53,8 @@ class Pool:
             )
         self._check_count("max", 1, RUNNERS_LIMIT)
         self._check_count("min", 0, self.max)
-        self._check_count("max_concurrency", 1, 10_000)
-        self._check_count("max_waiting", 1, 100_000)
+        self._check_count("max_concurrency", 1, 1000)
+        self._check_count("max_waiting", 1, 10_000)
         for setting in ("idle_s", "boot_s", "wait_s"):
             value = getattr(self, setting)
             if type(value) not in (int, float) or not 0 < value < math.inf:

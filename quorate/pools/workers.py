@@ -308,21 +308,25 @@ class _Calls:
             self._items = iter(result)
             return self._next()
         require_result(fn, result)
-        return self._encoded(result)
+        return self._encoded(result, "result")
 
     def _next(self) -> list[object]:
         items, self._items = self._items, None
         assert items is not None
         for item in items:
             self._items = items
-            if (reply := self._encoded(item))[0] != VALUE:
+            if (reply := self._encoded(item, "item"))[0] != VALUE:
                 self.close()
             return reply
         return [DONE]
 
-    def _encoded(self, value: object) -> list[object]:
+    def _encoded(self, value: object, what: str) -> list[object]:
         attachments: list[bytes] = []
         try:
-            return [VALUE, self._codec.encode_attached([value], attachments, "result"), *attachments]
+            try:
+                return [VALUE, self._codec.encode_attached([value], attachments, what), *attachments]
+            except EncodeError:
+                self._codec.encode(value, what)  # its error names the part of the value
+                raise
         except (EncodeError, TooLarge) as error:
             return [LOST, str(error)]

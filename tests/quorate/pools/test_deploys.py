@@ -19,9 +19,9 @@ def test_a_runner_whose_child_has_another_version_refuses_the_work_and_leaves(mo
         version = versions.pop() if versions else ""
         work(lambda: (load()[0], version), parent)
 
-    def encoded(self, value, encoded=workers._Calls._encoded):
+    def encoded(self, value, what, encoded=workers._Calls._encoded):
         began.append(value)
-        return encoded(self, value)
+        return encoded(self, value, what)
 
     monkeypatch.setattr(workers, "work", deployed)
     monkeypatch.setattr(workers._Calls, "_encoded", encoded)

@@ -3,6 +3,7 @@
 import itertools
 import math
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -155,3 +156,27 @@ def test_max_holds_callers_are_served_in_order_and_only_min_runners_are_left(lea
     assert not world.waiting
     assert [world.versions[id] for id in world.existing] == ["2"] * least
     assert {one.id for one in world.saved} == world.existing
+
+
+@pytest.mark.parametrize("cause", ["lost", "late", "boot", "granted"])
+def test_one_step_answers_a_bounded_number_of_callers(cause):
+    machine = ManagerMachine(Pool("p", Subprocess("app:node"), max=1, max_concurrency=1000), "n", "", "r")
+    for number in range(1000):
+        machine.ask(str(number), "", "there", 0, 5)
+    machine.decide(0)
+    machine.saved()
+    if cause == "lost":
+        machine.node_lost("there")
+    elif cause == "boot":
+        machine.boot_ended("r1", "it failed", 0)
+    elif cause == "granted":
+        machine.appeared("r1", "r1")
+        machine.reported("r1", 1000, [], [], False)
+    now, answered = 5 if cause == "late" else 0, []
+    for _ in range(10):
+        due = machine.decide(now)
+        tickets = [one.ticket for one in machine.effects if isinstance(one, Grant | Refuse)]
+        machine.effects.clear()
+        answered += tickets
+        assert len(tickets) <= 200 and (due <= now or len(answered) == 1000)
+    assert answered == [str(number) for number in range(1000)]

@@ -10,6 +10,7 @@ import quorate
 from quorate import Pool
 from quorate.jepsen_like import Simulation, simulate
 from quorate.pools import Subprocess
+from quorate.pools.slots import Turn
 
 BACKEND = Subprocess("app:node")  # the simulation replaces it
 MANAGER = "quorate.pool.p"
@@ -455,3 +456,41 @@ def test_a_store_that_no_runner_can_share_is_refused():
 def test_a_declaration_is_checked(wrong):
     with pytest.raises(quorate.ConfigError, match="pool"):
         Pool(**{"name": "video", "backend": BACKEND} | wrong)
+
+
+async def unsendable():
+    return [object()]
+
+
+def unsendable_in_child():
+    return [object()]
+
+
+async def unsendable_items():
+    yield [object()]
+
+
+EXPORTS += [unsendable, unsendable_in_child, unsendable_items]
+
+
+@scene()
+async def test_errors_name_the_callers_own_values(s):
+    async def work(pool):
+        with pytest.raises(quorate.EncodeError, match=r"^args\[0\] \("):
+            await pool.run(nap, object())
+        with pytest.raises(quorate.EncodeError, match=r"^args\[0\] \("):
+            await anext(pool.stream(ticks, object()))
+        for fn in (unsendable, unsendable_in_child):
+            with pytest.raises(quorate.ResultLost, match=r": result\[0\] \("):
+                await pool.run(fn)
+        with pytest.raises(quorate.ResultLost, match=r": item\[0\] \("):
+            await anext(pool.stream(unsendable_items))
+
+    await s.on(work)
+
+
+@pytest.mark.parametrize("why", ["it has exited", "it has exited, so the outcome is unknown"])
+def test_an_unknown_outcome_is_said_once(why):
+    with pytest.raises(quorate.RunnerLost) as raised:
+        quorate.PoolRef._lost(None, nap, Turn(), f"it was cut short ({why})")
+    assert str(raised.value).count("outcome is unknown") == 1
