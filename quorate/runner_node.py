@@ -56,7 +56,8 @@ async def runner_node(application: Node, orders: Orders, host: str | None = None
     }
     options.update(cast(NodeOptions, ordered))
     options.update({"cluster": cluster, "tags": {**dict(settings.labels.tags), **ordered["tags"]}})
-    return Node(_name(settings, orders.id, host), **options)
+    options["name"] = _name(settings, orders.id, host)
+    return Node(**options)
 
 
 async def _own_host(settings: NodeConfig, cluster: list[str]) -> str:

@@ -158,7 +158,11 @@ def rows() -> list[Row]:
         ),
         Row(
             "pool-speedup",
-            [Figure("two runners against one, on work for the processor", "times", Target(1.8, absolute=True))],
+            [
+                Figure(
+                    "two runners against one, on work for the processor", "times", Target(1.8, absolute=True)
+                )
+            ],
             f"The time of {JOBS} concurrent calls of a Python loop with {STEPS:,} steps on one warm runner, divided by that on two.",
             _ours(two_runners),
             _peer(two_processes),

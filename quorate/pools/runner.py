@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, suppress
 from typing import Any, NamedTuple, Protocol
 
-from quorate.consensus import Get, Put, SessionLost, Store, StoreError, absent
+from quorate.consensus import Get, Put, Session, SessionLost, Store, StoreError, absent
 from quorate.core import (
     CalleeExited,
     CallerError,
@@ -112,7 +112,8 @@ class _Life:
         self._member: Member = node
         self._orders = orders
         self._clock = self.node.runtime.clock
-        self._session, self._id = self._member.store.session, 0
+        self._session: Session = self._member.store.session
+        self._id = 0
         self._runner: Runner | None = None
         self._dependents: Dependents | None = None
         self._watch = self._session.subscribe(self._session_changed)
@@ -327,7 +328,8 @@ class Runner(GenServer):
 
     def work(self, ticket: str, node: str, kind: str, name: str, /, *args: Any, **kwargs: Any) -> Reply:
         """Run a function for a caller on `node`, or start a server."""
-        exports, caller = self._node.exports, self.caller()
+        caller: From[Reply] = self.caller()
+        exports = self._node.exports
         thing = exports.startable(name) if kind == SERVER else exports.function(name)
         if (refusal := self._refusal(ticket, name, thing)) is not None:
             return refusal

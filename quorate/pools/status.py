@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import astuple, dataclass, fields, replace
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 Stage = Literal["starting", "ready", "draining", "stopping"]
 
@@ -50,5 +50,5 @@ def to_values(status: PoolStatus) -> Sequence[Any]:
 def from_values(values: Sequence[Any]) -> PoolStatus:
     """Ignores the fields of later releases."""
     status = PoolStatus(*values[: len(fields(PoolStatus))])
-    runners: Sequence[Any] = status.runners
+    runners = cast("Sequence[Any]", status.runners)
     return replace(status, runners=tuple(RunnerStatus(*one[: len(fields(RunnerStatus))]) for one in runners))

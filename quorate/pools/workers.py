@@ -180,7 +180,7 @@ class Workers:
         self._all = [*[one for one in self._all if one.child.ending is None], worker]
         return worker
 
-    async def _ask(self, worker: Worker, request: list[object], fn: object) -> list[Any]:
+    async def _ask(self, worker: Worker, request: Sequence[object], fn: object) -> list[Any]:
         """Return the child's answer. If this raises, the child has ended or is being killed."""
         child = worker.child
         try:
