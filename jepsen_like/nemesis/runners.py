@@ -23,6 +23,7 @@ from .kinds import DATABASE, SIM_KINDS
 SPREAD_S = 3.0  # an echo is due up to this long before or after its fault
 PATIENCE_S = 3.0  # for a runner to reach a mark, and then for any runner
 APART_S = 1.0  # between two faults of runners, so that they do not all hit the first one that appears
+ALONE_S = 8.0  # the same for an only runner, so that its session can end, and its successor gets to work
 LONG_S = (3.0, 10.0)  # half of the faults of runners last so long, to outlast sessions and links
 TROUBLED = 0.3  # the share of the faults that also trouble the back end
 LOOK_S = 0.1
@@ -118,8 +119,9 @@ class _Echo:
         return stream.choice(self._targets()) if self._targets() else None
 
     def _targets(self) -> list[str]:
-        spared = self._hits_s and self._sim.now < self._hits_s[-1] + APART_S
-        return [] if spared else self._sim.runners.running()
+        running = self._sim.runners.running()
+        apart_s = APART_S if len(running) > 1 else ALONE_S
+        return [] if self._hits_s and self._sim.now < self._hits_s[-1] + apart_s else running
 
     async def _at_a_mark(self) -> str | None:
         """Return the next runner that reaches a `reachable`, or None if none does in time."""

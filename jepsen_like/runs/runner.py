@@ -52,7 +52,7 @@ class _WorkloadBody(Body):
     def __init__(self, spec: RunSpec) -> None:
         self.name, self.spec, self.command = spec.workload, spec.settled(), spec.command()
         self._workload = workload = find_workload(spec.workload)()
-        workload.choose(Stream(spec.seed, "choices"))
+        workload.choose(Stream(spec.seed, f"choices {spec.attempt}" if spec.attempt else "choices"))
         if workload.request_s is not None:
             self.timing = replace(times_of(Preset(spec.preset)).timing, request_s=workload.request_s)
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)

@@ -57,7 +57,7 @@ class RunSpec:
     Without spares, there are no faults of the group `voter`. `rate` is the number of operations that all clients together
     begin per second. `store` is raft, pysyncobj or sql. PySyncObj cannot replace a voter, so no data directory is lost then.
     With sql, faults of the database replace those of disks.
-    With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults: see `drive`.
+    With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults and choices: see `drive`.
     """
 
     workload: str = "registry"
