@@ -103,6 +103,10 @@ class Kernel:
 
     # -- the table -----------------------------------------------------------------------------------------
 
+    @property
+    def stopping(self) -> bool:
+        return self._stopping
+
     def new_pid(self) -> Pid:
         """A new pid. Raises `RuntimeError` if the node is stopping, and `TooManyProcesses`."""
         if self._stopping:

@@ -120,6 +120,10 @@ class Slots:
     async def _wait(self, since: float) -> Slot:
         pool, problem = self._pool, ""
         while (left_s := since + pool.wait_s - self._clock.monotonic()) > 0:
+            if self._node.kernel.stopping:
+                raise PoolError(
+                    f"{self._node.name} is stopping, so nothing happened in the pool {pool.name!r}"
+                )
             self._tickets += 1
             ticket = f"{self._node.name}/{self._node.creation}/{self._tickets}"
             try:
@@ -136,9 +140,11 @@ class Slots:
                 self.release(ticket)
                 if self._clock.monotonic() < since + pool.wait_s or isinstance(error, StoreError):
                     problem = f" Its manager was last out of reach: {error}."
-            except BaseException:
+            except BaseException as error:
                 self.release(ticket)
-                raise
+                if not (isinstance(error, RuntimeError) and self._node.kernel.stopping):
+                    raise
+                continue  # a node that stops makes no reference to the manager
             match answer:
                 case [code, Pid() as runner, reusable, *_] if code == GRANTED:
                     return Slot(runner, ticket, self._clock.monotonic() + REUSE_S if reusable else 0.0)

@@ -184,6 +184,21 @@ async def test_a_server_holds_its_slot_and_waiting_is_bounded(s):
     assert events == [("began", "free"), ("ended", "free")]
 
 
+@scene()
+async def test_a_caller_whose_node_stops_is_told_that_nothing_has_happened(s):
+    node = s.sim.node(s.sim.names[0])
+    pool = node.pool(s.pool)
+
+    async def call_during_the_stop():
+        closing = asyncio.ensure_future(node.kernel.stop())
+        await asyncio.sleep(0)
+        with pytest.raises(quorate.PoolError, match="is stopping, so nothing happened"):
+            await pool.run(nap, "late")
+        await closing
+
+    await s.sim.start(s.sim.names[0], call_during_the_stop())
+
+
 @scene(max=1, max_concurrency=4)
 async def test_work_ends_with_its_callers_process(s):
     async def owner(process, pool):
