@@ -13,7 +13,7 @@ therefore cannot excuse a stall, and a write counts as a check even if the major
 
 A node is touched while a fault that names it is in progress, and whenever the voters have changed. A fault of a link names both ends, so untouched nodes can always
 reach each other. Clock faults do not count, since they stay within what the library tolerates. If no majority is untouched for
-`settle_s` and `patience_s` together, the rule does not apply. A voter with a new data directory counts once it has been filled.
+`settle_s` and `patience_s` together, the rule does not apply. A voter with a new directory or log counts once it has its vote back.
 
 A leader steps down for late replies only once within `LAG_MEMORY`, and then stays (`consensus/raft/leader.py`). So a fault that
 delays the replies to a leader touches all nodes, if that node had stepped down for a lag within that time before the fault began.
@@ -60,7 +60,7 @@ class MajorityProbe:
         self._waiting_s: dict[str, float] = {}  # since when it has tried to write without success
         self._memory_s = LAG_MEMORY * timing.election_s
         self._lagged_s: dict[str, float] = {}  # when it last stepped down for a lag, since it started
-        self._emptied: Collection[str] = ()
+        self._voteless: Collection[str] = ()  # voters whose new directory or log is not admitted yet
         self._finishing = False
         self._checked = 0
         self._problems: dict[str, str] = {}  # by problem and node, so that each is reported once
@@ -95,7 +95,10 @@ class MajorityProbe:
         if self._voters != (voters := sim.voters()):
             self._voters = voters
             self._touched_s = dict.fromkeys(sim.names, now)
-        self._emptied = self._nemesis.emptied()
+        learners = {
+            name for name in filter(sim.ready, voters) if sim.node(name).store.status().role == "learner"
+        }
+        self._voteless = learners | self._nemesis.emptied()
         touched = {
             name
             for injury in self._nemesis.under_way
@@ -155,7 +158,7 @@ class MajorityProbe:
         since_s = self._sim.now - for_s
         names = [name for name in self._sim.names if self._touched_s[name] <= since_s]
         voters = self._voters
-        votes = sum(name in voters and name not in self._emptied for name in names)
+        votes = sum(name in voters and name not in self._voteless for name in names)
         return names if not voters or 2 * votes > len(voters) else ()
 
     async def _ask(self, name: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 from quorate.consensus import NoQuorum, RaftStore
 from quorate.consensus.raft.leader import LagMemory, Leader
 from quorate.consensus.sessions import LeaderSessions
-from quorate.jepsen_like.nemesis import Fault
+from quorate.jepsen_like.nemesis import Fault, Moment
 from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.runs.majority import MajorityProbe
 from quorate.jepsen_like.runs.runner import RunSpec, run
@@ -34,6 +34,19 @@ def test_a_voter_whose_new_directory_is_not_admitted_makes_no_majority() -> None
     plan = Fault(0.5, "kill-one", 9.0, ("n1",)), Fault(1.0, "directory-lost", 0.1, ("n2",))
     record = a_run(*plan, time_s=6.0)
     assert [fault.nodes for fault in record.faults] == [("n1",), ("n2",)]
+    assert record.outcome != "invalid"
+
+
+@pytest.mark.long
+def test_a_voter_that_has_set_its_log_aside_makes_no_majority() -> None:
+    lost = (
+        Fault(3.0, "rot-log", 0.1, ("n2",)),
+        Fault(
+            0.0, "kill-one", 9.0, ("n3",), moment=Moment(9.0, "storage: a log is being set aside", peer=True)
+        ),
+    )
+    record = a_run(*lost, time_s=9.0)
+    assert sorted(fault.kind for fault in record.faults) == ["kill-one", "rot-log"]
     assert record.outcome != "invalid"
 
 
