@@ -3,12 +3,13 @@
 import asyncio
 import json
 import os
+import random
 import shutil
 import socket
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,6 +27,7 @@ T = TypeVar("T")
 
 HERE = Path(__file__).resolve().parent
 CHECKOUT = Path(quorate.__file__).resolve().parents[1]
+PORTS = range(10_000, 20_000)  # the kernel gives none of these to a connection before its server has started
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +55,13 @@ def need(program: str) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [int(each.getsockname()[1]) for each in sockets]
+    found: list[int] = []
+    for port in random.sample(PORTS, len(PORTS)):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            found.append(port)
+        if len(found) >= count:
+            return found[:count]
+    raise OSError(f"fewer than {count} ports are free between {PORTS[0]} and {PORTS[-1]}")
 
 
 class Child:
