@@ -67,7 +67,7 @@ docs: $(READY)   ## the documentation site, in build/site
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
 	@$(BIN)/python -m website
 
-bench: $(READY)  ## figures beside their peers, in under ten minutes; ROWS="durable call" for some
+bench: $(READY)  ## figures beside their peers, in about ten minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
 
 evidence: $(READY) ## the same run, which also writes the tables of docs/evidence.md; run it on an idle machine
