@@ -192,13 +192,12 @@ class Deadlines:
         try:
             if begin is not None:
                 begin(call)
-                future = call.future
-                if future.done():  # yield even so, so that a polling caller cannot starve the others
+                if call.future.done():  # yield even so, so that a polling caller cannot starve the others
                     try:
                         await asyncio.sleep(0)
                     except BaseException:
-                        if not future.cancelled():
-                            future.exception()  # or asyncio logs that it was never retrieved
+                        if call.future is not _OVER and not call.future.cancelled():
+                            call.future.exception()  # or asyncio logs that it was never retrieved
                         raise
             return await call.future
         except BaseException:
