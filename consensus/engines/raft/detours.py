@@ -11,6 +11,7 @@ gone there and back on it.
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 
+from quorate.consensus.engines.client.leader_client import Outbox
 from quorate.consensus.engines.client.protocol import ID_BYTES, Linked, Message, Relayed, encode
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import backoff_s
@@ -46,6 +47,7 @@ class Detours:
     ) -> None:
         self._name = name
         self._transport = transport
+        self._outbox = Outbox(transport)
         self._cluster_id = cluster_id
         self._interval_s = interval_s
         self._silent_looks = round(
@@ -174,4 +176,4 @@ class Detours:
     def _say(self, peer: str, message: Message) -> bool:
         """Send to a node that is linked."""
         cluster_id = self._cluster_id() or bytes(ID_BYTES)
-        return self._transport.send(peer, StoreChannel.STORE, cluster_id + encode(message))
+        return self._outbox.send(peer, StoreChannel.STORE, cluster_id + encode(message))
