@@ -96,17 +96,18 @@ async def _speedup(one: Run, two: Run, steps: int) -> list[float]:
     async def jobs(run: Run, steps: int) -> set[int]:
         return set(await asyncio.gather(*(run(app.compute, steps) for _ in range(JOBS))))
 
-    found = []
-    for processes, run in enumerate((one, two), 1):
-        async with asyncio.timeout(LIMIT_S):
-            while len(await jobs(run, STEPS // 20)) < processes:  # until all have started
-                pass
-        found.append(await _seconds(jobs(run, steps)))
-    return [found[0] / found[1]]
+    async with asyncio.timeout(
+        LIMIT_S
+    ):  # all start first, so that none starts or exits while the other pool is timed
+        while [len(await jobs(run, STEPS // 20)) for run in (one, two)] != [1, 2]:
+            pass
+    return [await _seconds(jobs(one, steps)) / await _seconds(jobs(two, steps))]
 
 
 async def two_runners(host: Host, seconds: float, steps: int) -> list[float]:
-    return await _speedup(host.node.pool(app.one).run, host.node.pool(app.two).run, steps)
+    found = await _speedup(host.node.pool(app.one).run, host.node.pool(app.two).run, steps)
+    await no_runners(host)
+    return found
 
 
 async def two_processes(host: Host, seconds: float, steps: int) -> list[float]:
