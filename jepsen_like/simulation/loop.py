@@ -507,8 +507,11 @@ class SimLoop(asyncio.BaseEventLoop):
         try:
             with warnings.catch_warnings():  # a closed task may have been about to await a coroutine
                 warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-                for task in tasks:
-                    _close(task)
+                while tasks:
+                    for task in tasks:
+                        _close(task)
+                    started = asyncio.all_tasks(self).difference(tasks)  # perhaps by a `finally` of those
+                    tasks = list(filter(_has_not_begun, started))
         finally:
             logging.disable(level)
 

@@ -22,8 +22,17 @@ async def forgotten() -> None:
 
 
 def test_only_a_forgotten_await_is_warned_of_and_not_work_that_had_no_time_to_begin() -> None:
+    async def cleans_up_in_a_task() -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            await loop.create_future()
+        finally:
+            loop.create_task(asyncio.sleep(1))  # noqa: RUF006 -- it never runs
+
     async def main() -> None:
         async with Simulation(nodes=1) as sim:
+            sim.start("n1", cleans_up_in_a_task())
+            await sim.run_for(0.1)
             sim.pause("n1")
             sim.node("n1").spawn(body)
             sim.start("n1", wrapped(asyncio.sleep(1)))
