@@ -224,6 +224,14 @@ async def a_job_is_late_or_has_failed(cluster: Cluster, patch: pytest.MonkeyPatc
         await cluster.type_next_block()
 
 
+async def runners_do_not_boot(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    refuse = ["sh", "-c", "echo quota exceeded >&2; exit 1", "{id}", "{env}"]
+    backend = quorate.pools.Command(start=refuse, stop=["true", "{id}"], list=["true", "{group}"])
+    voters, video = list(cluster.voters.values()), quorate.Pool("video", backend, min=1)
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[video]):
+        await cluster.type_next_block()
+
+
 async def the_clocks_differ(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     class Ahead(RealClock):
         def wall(self) -> float:
