@@ -7,15 +7,28 @@ call outstanding at each, which the runner answers when its slots change. So an 
 import asyncio
 import math
 from collections import deque
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, ClassVar
 
 from quorate.consensus import Event, KeyValue, StoreError
-from quorate.core import Backoff, From, NodeLost, Pid, QuorateError, Ref, Timer, current_log, sleep, timeout
-from quorate.registry import Singleton
-from quorate.registry.records.keys import RUNNERS
+from quorate.core import (
+    Backoff,
+    DecodeError,
+    From,
+    NodeLost,
+    Pid,
+    QuorateError,
+    Ref,
+    Timer,
+    current_log,
+    sleep,
+    timeout,
+)
+from quorate.registry import Singleton, decode_member
+from quorate.registry.records.keys import MEMBERS, RUNNERS
 
 from .declaration import Declaration, manager_name
 from .launcher import PATIENCE_S, Launcher
@@ -32,6 +45,7 @@ from .manager_machine import (
     Save,
     Stop,
 )
+from .orders import ROLE
 from .runner import Runner
 from .status import PoolStatus, to_values
 
@@ -75,9 +89,7 @@ class Manager(Singleton[Any]):
         self._group: str = saved[1]
         self._version: str = node.version
         self._machine = ManagerMachine(pool, node.name, self._version, f"{self._group}-{token(3).hex()}")
-        self._machine.adopt(Record(*one[:3]) for one in saved[2])
-        # The revision at which this node has started. Without a version, an earlier runner may have other code.
-        self._born = max((one.since for one in node.singletons.members() if one.node == node.name), default=0)
+        self._machine.adopt(Record(*one[:4]) for one in saved[2])
         self._launcher = Launcher(node.kernel, pool, self._group)
         self._pids: dict[str, Pid] = {}  # of the runners that are present
         self._talks: dict[str, asyncio.Task[None]] = {}  # with each of those
@@ -130,15 +142,16 @@ class Manager(Singleton[Any]):
     # -- the store and the clock ---------------------------------------------------------------------------
 
     async def run(self) -> None:
-        prefix, events = RUNNERS + f"{self._quorate_pool.name}/".encode(), deque[Event]()
+        runners, events = RUNNERS + f"{self._quorate_pool.name}/".encode(), deque[tuple[bytes, Event]]()
+        readers = {MEMBERS: self._member_changed, runners: self._key_changed}
 
-        def changed(more: Sequence[Event]) -> None:
-            events.extend(more)
+        def changed(prefix: bytes, more: Sequence[Event]) -> None:
+            events.extend((prefix, one) for one in more)
             self._wake.set()
 
-        watch = self.node.store.watch(prefix, changed)
+        watches = [self.node.store.watch(prefix, partial(changed, prefix)) for prefix in readers]
         try:
-            revision = await self._load(prefix)
+            loaded = {prefix: await self._load(prefix, reader) for prefix, reader in readers.items()}
             async with asyncio.TaskGroup() as tasks:
                 self._tasks, self._context = tasks, copy_context()
                 try:
@@ -147,29 +160,46 @@ class Manager(Singleton[Any]):
                     while True:
                         self._wake.clear()
                         while events:
-                            if (event := events.popleft()).revision > revision:
-                                self._key_changed(event.key.removeprefix(prefix).decode(), event.now)
+                            prefix, event = events.popleft()
+                            if event.revision > loaded[prefix]:
+                                readers[prefix](event.key.removeprefix(prefix).decode(), event.now)
                         self._act()
                         await self._wake.wait()
                 finally:
                     self._tasks = None
         finally:
-            watch.cancel()
+            for watch in watches:
+                watch.cancel()
             if self._timer is not None:
                 self._timer.cancel()
             self._send_away()
 
-    async def _load(self, prefix: bytes) -> int:
-        """Find all runners that an earlier manager may have admitted. Returns the revision of that."""
+    async def _load(self, prefix: bytes, reader: Callable[[str, KeyValue], None]) -> int:
+        """Read the current keys, so that no runner is missed that an earlier manager has admitted. Returns their revision."""
         while True:
             try:
                 keys = await self.node.store.range(prefix)
             except StoreError:
                 await sleep(self._clock, RETRY_S)
             else:
-                for item in keys:
-                    self._key_changed(item.key.removeprefix(prefix).decode(), item)
-                return int(keys.revision)
+                break
+        for number, item in enumerate(keys, 1):
+            reader(item.key.removeprefix(prefix).decode(), item)
+            if not number % BATCH:
+                await sleep(self._clock, 0)
+        return int(keys.revision)
+
+    def _member_changed(self, node: str, item: KeyValue | None) -> None:
+        since = None
+        if item is not None:
+            with suppress(DecodeError):  # the registry reports it
+                member = decode_member(self.node.kernel.codec, item)
+                if (
+                    manager_name(self._quorate_pool.name) in member.exports
+                    and ROLE not in member.labels.roles
+                ):
+                    since = member.since
+        self._machine.node_is(node, since)
 
     def _key_changed(self, id: str, item: KeyValue | None) -> None:
         pid = None if item is None else self.node.kernel.codec.decode(item.value)[0]
@@ -179,7 +209,7 @@ class Manager(Singleton[Any]):
             self._machine.vanished(id)
         if item is not None and pid is not None and id not in self._pids:
             self._pids[id] = pid
-            self._machine.appeared(id, pid.node, older=item.create_revision < self._born)
+            self._machine.appeared(id, pid.node)
 
     def _act(self) -> None:
         if self._tasks is None:

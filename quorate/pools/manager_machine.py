@@ -13,6 +13,7 @@ Invariants:
 * A record goes only when its runner is not present, so it cannot work.
 * The callers of one version get their slots in the order in which they began to wait.
 * While a version starves, no later caller of another version gets a slot. So the first runner that can be free makes room.
+* A runner without a version gets no more work once its starter is gone and a node has started after it: that may be a deploy.
 """
 
 import math
@@ -39,11 +40,12 @@ Refusal = Literal["again", "full", "boot"]
 
 
 class Record(NamedTuple):
-    """What is saved of a runner. `starter` is the node whose back end starts it."""
+    """What is saved of a runner. `starter` is the node whose back end starts it. `latest` is the last start of a node before that."""
 
     id: str
     version: str
     starter: str
+    latest: int = 0
 
 
 class Waiter(NamedTuple):
@@ -153,7 +155,8 @@ class ManagerMachine:
         self._lost: deque[Waiter] = deque()  # their nodes are lost, and they are still to be refused
         self._answers = 0  # how many more this decision may give
         self._failures: dict[str, _Failure] = {}  # by version
-        self._failed_boots = self._asked = self._made = 0
+        self._starts: dict[str, int] = {}  # of the application's nodes
+        self._failed_boots = self._asked = self._made = self._latest = 0
         self._unsaved = self._saving = False
 
     # -- callers -------------------------------------------------------------------------------------------
@@ -179,6 +182,13 @@ class ManagerMachine:
     def node_lost(self, node: str) -> None:
         """The link to a node is lost. If its callers live, they ask again."""
         self._lost += [one for one in self._waiters.values() if one.node == node]
+
+    def node_is(self, node: str, since: int | None) -> None:
+        """A node of the application has started at this revision. None: there is no such node."""
+        if since is None:
+            self._starts.pop(node, None)
+        else:
+            self._starts[node], self._latest = since, max(self._latest, since)
 
     # -- runners -------------------------------------------------------------------------------------------
 
@@ -224,8 +234,8 @@ class ManagerMachine:
                 reachable("pools: the back end has a runner without a record")
                 self.effects.append(Stop(id, self._node))
 
-    def appeared(self, id: str, node: str, *, older: bool = False) -> None:
-        """A runner has written its key. If it is `older` than this node, and has no version, it may have outdated code."""
+    def appeared(self, id: str, node: str) -> None:
+        """A runner has written its key."""
         runner = self._runners.get(id)
         if runner is None or runner.stage != "starting" or runner.node:
             reachable("pools: a runner joins too late, and is refused")
@@ -235,7 +245,7 @@ class ManagerMachine:
             return
         runner.node, runner.present = node, True
         if runner.adopted:  # it may be at work, so it has no deadline for its boot
-            runner.stage = "draining" if older and not runner.record.version else "ready"
+            runner.stage = "ready"
         reachable("pools: a runner is about to be admitted")
         self.effects.append(Admit(id))
 
@@ -304,10 +314,17 @@ class ManagerMachine:
             while self._answers and queue and queue[0].until <= now:
                 self._refuse(queue[0], "again")
         for runner in self._runners.values():
+            if runner.stage == "ready" and self._is_outdated(runner.record):
+                runner.stage = "draining"
             while runner.grants and runner.grants[ticket := next(iter(runner.grants))] <= now:
                 reachable("pools: a slot that was never used is free again")
                 del runner.grants[ticket]
         self._failures = {key: one for key, one in self._failures.items() if one.until + FORGET_S > now}
+
+    def _is_outdated(self, record: Record) -> bool:
+        if record.version or self._latest <= record.latest:
+            return False
+        return self._starts.get(record.starter, math.inf) > record.latest
 
     def _serve(self, now: float) -> None:
         starved = self._starved(now)
@@ -392,7 +409,7 @@ class ManagerMachine:
         room = max(0, limits.max - len(self._runners))
         for _ in range(min(count, room)):
             self._made += 1
-            record = Record(f"{self._prefix}{self._made}", version, starter)
+            record = Record(f"{self._prefix}{self._made}", version, starter, self._latest)
             self._runners[record.id] = _Runner(record, limits.max_concurrency)
             self._unsaved = True
         if queue and min(count, wanted) > room:

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.pools import workers
 
-from .test_pools import Echo, count, double, events, long, nap, scene
+from .test_pools import MANAGER, Echo, count, double, events, long, nap, nap_again, scene
 
 
 @pytest.mark.parametrize(
@@ -66,3 +66,27 @@ def test_a_server_and_old_callers_do_not_starve_the_new_version(holder):
         await asyncio.wait(loads)
 
     check()
+
+
+async def move_manager(s, node):
+    await s.sim.start(node, s.sim.node(node).singletons.move(MANAGER, s.sim.node(node).name))
+    await s.until(lambda: s.sim.node(node).singletons.pid_of(MANAGER) is not None)
+    while await s.manager() != node:
+        await s.sim.run_for(0.1)
+
+
+@long
+@scene(voters=3, min=1, max=1)
+async def test_without_a_version_a_runner_of_the_last_old_node_does_not_outlast_a_rolling_restart(s):
+    await move_manager(s, "n1")
+    await s.restart("n2")
+    await s.run(nap, "old")
+    s.sim.kill(s.runners.running()[0])
+    await s.run(nap_again, "old", 0)
+    (old,) = s.runners.running()
+    await move_manager(s, "n2")
+    await s.run(nap, "adopted")
+    assert s.runners.running() == [old]
+    await s.restart("n1")
+    await s.run(nap, "new")
+    assert old not in s.runners.running()

@@ -101,7 +101,9 @@ class Scene:
         await self.sim.stop(node)
         self.sim.configure(node, **settings)
         self.sim.restart(node)
-        await self.sim.start(node, (await self.sim.up(node)).ready())
+        new = await self.sim.up(node)
+        await self.sim.start(node, new.ready())
+        await self.until(lambda: (new.name, new.creation) in [(m.node, m.creation) for m in new.members()])
 
     async def until(self, condition, limit_s=60):
         deadline = self.sim.now + limit_s
