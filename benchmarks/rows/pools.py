@@ -16,7 +16,8 @@ from benchmarks.worker import LIMIT_S, Host, TurnMeter, median_us
 
 PEER = "`ProcessPoolExecutor`"
 SMALL = bytes(range(64))
-JOBS, STEPS = 8, 2_000_000
+JOBS, STEPS, JOB_S = 8, 2_000_000, 0.15
+TURNS = 3
 
 Run = Callable[..., Awaitable[Any]]
 """Takes a function and its arguments."""
@@ -92,16 +93,25 @@ async def cold_executor(host: Host, seconds: float, steps: int) -> list[float]:
     return found
 
 
-async def _speedup(one: Run, two: Run, steps: int) -> list[float]:
-    async def jobs(run: Run, steps: int) -> set[int]:
-        return set(await asyncio.gather(*(run(app.compute, steps) for _ in range(JOBS))))
+async def _jobs(run: Run, fn: object, size: float) -> set[int]:
+    """Returns the processes that have worked."""
+    return set(await asyncio.gather(*(run(fn, size) for _ in range(JOBS))))
 
-    async with asyncio.timeout(
-        LIMIT_S
-    ):  # all start first, so that none starts or exits while the other pool is timed
-        while [len(await jobs(run, STEPS // 20)) for run in (one, two)] != [1, 2]:
+
+async def _ratio(one: Run, two: Run, fn: object, size: float, turns: int) -> float:
+    times = [[await _seconds(_jobs(run, fn, size)) for run in (one, two)] for _ in range(turns)]
+    return sum(alone for alone, _ in times) / sum(together for _, together in times)
+
+
+async def _speedup(one: Run, two: Run, steps: int) -> list[float]:
+    # All processes start first, so that none starts or exits while the other pool is timed.
+    async with asyncio.timeout(LIMIT_S):
+        while [len(await _jobs(run, app.compute, STEPS // 20)) for run in (one, two)] != [1, 2]:
             pass
-    return [await _seconds(jobs(one, steps)) / await _seconds(jobs(two, steps))]
+    return [
+        await _ratio(one, two, app.compute, steps, TURNS),
+        await _ratio(one, two, app.compute_for, JOB_S * steps / STEPS, 1),
+    ]
 
 
 async def two_runners(host: Host, seconds: float, steps: int) -> list[float]:
@@ -162,9 +172,12 @@ def rows() -> list[Row]:
             [
                 Figure(
                     "two runners against one, on work for the processor", "times", Target(1.8, absolute=True)
-                )
+                ),
+                Figure("the same with jobs of a fixed processor time", "times"),
             ],
-            f"The time of {JOBS} concurrent calls of a Python loop with {STEPS:,} steps on one warm runner, divided by that on two.",
+            f"The time of {JOBS} concurrent calls of a Python loop with {STEPS:,} steps on one warm runner, divided by that on two, "
+            f"over {TURNS} turns. The speed of a shared core varies, and may fall when the other one is busy. Jobs that each use "
+            f"{JOB_S} s of processor time leave that out, and show what the pool itself costs.",
             _ours(two_runners),
             _peer(two_processes),
             rounds=3,
