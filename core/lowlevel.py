@@ -77,6 +77,7 @@ class LowLevel:
     def __init__(self, remote: RemoteProcesses, admin: AdminServer) -> None:
         self.links: LinkLayer | None = None
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
+        self.if_not_open = "use `async with node:`"  # the advice in that error
         self._remote = remote
         self._admin = admin
         self._kernel: Kernel | None = None
@@ -97,8 +98,11 @@ class LowLevel:
     def kernel(self) -> Kernel:
         """The node's processes. Raises `RuntimeError` before it is open."""
         if self._kernel is None:
-            raise RuntimeError(f"node {self._admin.name} is not open: use `async with node:`")
+            raise self.not_open()
         return self._kernel
+
+    def not_open(self) -> RuntimeError:
+        return RuntimeError(f"node {self._admin.name} is not open: {self.if_not_open}")
 
     def control(self, pid: Pid) -> ProcessControl:
         """Return the control of a `GenServer` of this node. Raises `NoProcess`."""

@@ -209,7 +209,7 @@ class ProcessNode:
 
     def _the_applications(self) -> Applications:
         if self._applications is None:
-            raise RuntimeError(f"node {self.name} is not open: use `async with node:`")
+            raise self.lowlevel.not_open()
         return self._applications
 
     # -- starting processes --------------------------------------------------------------------------------

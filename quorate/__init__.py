@@ -194,7 +194,7 @@ if TYPE_CHECKING:
     from .monitoring.checks import health, notify_systemd
     from .monitoring.health import Health
     from .monitoring.vitals import Vitals
-    from .node import Node
+    from .node import Node, current_runner
     from .pools import BootFailed, Pool, PoolError, PoolFull, PoolRef, PoolStatus, PoolTimeout, RunnerLost
     from .presets import Preset
     from .topology import NodeInfo, Topology
@@ -377,6 +377,7 @@ __all__ = [
     "child",
     "connect",
     "cron",
+    "current_runner",
     "every",
     "factory",
     "health",

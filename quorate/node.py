@@ -102,6 +102,7 @@ from .operations.operations import Operations
 from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
 from .pools import Pool, PoolRef, PoolStatus
 from .pools.orders import ROLE as RUNNER
+from .pools.runner import RUNNER_NODE
 from .pools.service import STATUS_S, Pools
 from .presets import Preset
 from .rejoining import SecondCluster, heal
@@ -762,5 +763,19 @@ class Node(ProcessNode):
 
     def _part(self, part: T | None) -> T:
         if part is None:
-            raise RuntimeError(f"node {self.name} is not open: use `async with node:`")
+            raise self.lowlevel.not_open()
         return part
+
+
+def current_runner() -> Node:
+    """In an `async def` function, generator or server that runs in a pool: the node of its runner.
+
+    The application's own node is never opened there. Raises `RuntimeError` anywhere else.
+    """
+    node: Node | None = RUNNER_NODE.get()
+    if node is None:
+        raise RuntimeError(
+            "current_runner() is only for work in a pool, and there only for `async def`. A `def` function reaches the cluster "
+            "through quorate.start() or quorate.connect()"
+        )
+    return node

@@ -88,6 +88,10 @@ def application_node(target: str) -> Node:
             f"runner {target}: this is a {type(found).__name__}, which has no node. Name a Node, the result of quorate.start() "
             "or quorate.asgi.lifespan(), a WithNode, or a plain function without arguments that returns one of these"
         )
+    node.lowlevel.if_not_open = (
+        "a runner of a pool has a node of its own. In `async def` work, quorate.current_runner() returns it; a `def` function "
+        "needs quorate.start() or quorate.connect()"
+    )
     return node
 
 

@@ -1,5 +1,6 @@
 """The caller's side of a pool: it gets a slot from the manager, and calls the runner."""
 
+import asyncio
 import inspect
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
@@ -9,6 +10,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from quorate.core import (
     CalleeExited,
+    CallError,
     ConfigError,
     EncodeError,
     GenServer,
@@ -20,17 +22,21 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     Ref,
+    RemoteError,
     ResultLost,
     Task,
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.calls import Request
 from quorate.core.processes.tasks.task import TaskResult, start_task
-from quorate.core.scheduling.call_context import current_process
+from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.servers.streams import ReplyStream
 
 from .errors import RunnerLost
-from .runner import DETACH, DONE, EXITED, INVALID, REFUSED, RUN, SERVER, UNSENT, Reply, Runner
+from .replies import DONE, EXITED, INVALID, REFUSED, UNSENT, Reply
+from .runner import DETACH, RUN, SERVER, STREAM
 from .slots import Slot, Slots, Turn
+from .source import Source
 from .status import PoolStatus
 
 P = ParamSpec("P")
@@ -80,15 +86,17 @@ class PoolRef:
         kernel, name, turn = self._kernel, self._name_of(fn), Turn()
         slot = await self._slots.take(turn)
         outcome = TaskResult(kernel.loop.create_future(), name, kernel.name)
+        unused = [slot]
 
         async def work() -> object:
             try:
-                return await self._work(RUN, fn, name, args, kwargs, turn, slot)
+                return await self._work(RUN, fn, name, args, kwargs, turn, unused.pop())
             except Exception as error:  # noqa: BLE001 -- raised where the task is awaited
                 outcome.fail(error)
                 return None
 
         task: Task[Any] = Task(kernel, start_task(kernel, work, (), {}, outcome, None).pid, None, outcome)
+        kernel.watch(task.pid, lambda _: self._slots.release(slot.ticket) if unused else None)
         self._tie(task.pid, task.cancel)
         return task
 
@@ -116,8 +124,8 @@ class PoolRef:
     def stream(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[Any, None]:
         """Read what a generator yields on a runner: `async for frame in pool.stream(frames, path)`.
 
-        It starts when the first item is asked for, and ends when the stream is closed. If an `@idempotent` generator runs
-        again, as many items are dropped as were read.
+        It starts when the first item is asked for, and ends when the stream is closed or no longer referred to, or the task
+        that has read the last item is cancelled. If an `@idempotent` generator runs again, as many items are dropped as were read.
         """
         if not _yields(fn):
             raise TypeError(f"{fn!r:.200} is not a generator function; use run()")
@@ -183,15 +191,17 @@ class PoolRef:
     async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
         turn, position = Turn(), 0
         while True:
-            slot, began = await self._take(turn), position
-            runner: Ref[Runner] = Ref(self._kernel, slot.runner, None)
+            (slot, source), began = await self._open(fn, name, turn), position
+            items = source.stream(Source.items, position, *args, **kwargs)
+            reading = _Reading(items, partial(self._cancel, slot))
             reply: Reply = ()
             try:
-                async with runner.stream(Runner.items, slot.ticket, name, position, *args, **kwargs) as items:
+                async with items:
                     async for reply in items:
                         if reply[0] != DONE:
                             break
                         position, turn.repeats = position + 1, 0
+                        reading.by(asyncio.current_task())
                         yield reply[1]
                     else:
                         self._slots.release(slot.ticket)
@@ -199,11 +209,34 @@ class PoolRef:
             except (NodeDown, NoProcess, CalleeExited) as error:
                 self._broken(fn, name, slot, turn, error if position == began else NodeDown(str(error)))
             except QuorateError as error:
-                self._slots.release(slot.ticket)
+                if isinstance(error, RemoteError):
+                    self._slots.release(slot.ticket)
                 self._without_envelope(error, args, kwargs, _ITEM, "item")
                 raise
             else:
                 self._not_done(fn, name, slot, turn, reply[0], reply[1])
+            finally:
+                reading.end()
+
+    async def _open(self, fn: object, name: str, turn: Turn) -> tuple[Slot, Ref[Source]]:
+        """Get a process for a generator. None of its code runs yet."""
+        kernel = self._kernel
+        while True:
+            slot = await self._take(turn)
+            try:
+                code, value, *_ = await kernel.call(
+                    slot.runner, "work", (slot.ticket, kernel.name, STREAM, name), {}, None
+                )
+            except (NodeDown, NoProcess, CalleeExited) as error:
+                self._slots.missed(slot, turn, unlinked=isinstance(error, NotConnected))
+            except BaseException:
+                self._cancel(slot)
+                raise
+            else:
+                if code == DONE:
+                    self._tie(value, partial(self._cancel, slot))
+                    return slot, Ref(kernel, value, None)
+                self._not_done(fn, name, slot, turn, code, value)
 
     async def _take(self, turn: Turn) -> Slot:
         try:
@@ -222,18 +255,19 @@ class PoolRef:
 
     def _broken(self, fn: object, name: str, slot: Slot, turn: Turn, error: QuorateError) -> None:
         """The call has failed. Returns if it is to be made again."""
-        self._slots.release(slot.ticket)
         if isinstance(error, NotConnected | NoProcess):
-            turn.missed(slot.runner.node if isinstance(error, NotConnected) else None)
+            self._slots.missed(slot, turn, unlinked=isinstance(error, NotConnected))
         else:
+            self._slots.release(slot.ticket)
             self._lost(fn, turn, f"the runner {slot.runner.node} was lost during {name} ({error})")
 
     def _not_done(self, fn: object, name: str, slot: Slot, turn: Turn, code: int, text: str) -> None:
         """The runner has replied without a result. Returns if the call is to be made again."""
-        self._slots.release(slot.ticket)
         if code == REFUSED:
-            turn.missed(None)
-        elif code == INVALID:
+            self._slots.missed(slot, turn)
+            return
+        self._slots.release(slot.ticket)
+        if code == INVALID:
             raise NotCallable(text) if turn.lost is None else RunnerLost(f"{turn.lost}. Then {text}")
         elif code == UNSENT:
             raise ResultLost(text)
@@ -254,9 +288,34 @@ class PoolRef:
 
     def _tie(self, work: Pid, end: Callable[[], object]) -> None:
         """Call `end` if the calling process exits before `work`. The monitor also keeps the link to its node up."""
-        kernel, owner = self._kernel, current_process()
-        watch = None if owner is None else kernel.watch(owner, lambda _: end())
+        kernel, owner = self._kernel, CURRENT_PID.get()
+        watch = None if owner is None or kernel.find(owner) is None else kernel.watch(owner, lambda _: end())
         kernel.watch(work, lambda _: None if watch is None else kernel.unwatch(watch))
+
+
+class _Reading:
+    """Ends a stream when its reader is cancelled between two items. Python would leave it open while the traceback refers to it."""
+
+    def __init__(self, items: ReplyStream[Reply], cancel: Callable[[], None]) -> None:
+        self._items, self._cancel = items, cancel
+        self._reader: asyncio.Task[Any] | None = None
+
+    def by(self, reader: "asyncio.Task[Any] | None") -> None:
+        if reader is not self._reader:
+            if self._reader is not None:
+                self._reader.remove_done_callback(self._done)
+            if reader is not None:
+                reader.add_done_callback(self._done)
+            self._reader = reader
+
+    def end(self) -> None:
+        self.by(None)
+        self._cancel()
+
+    def _done(self, reader: "asyncio.Task[Any]") -> None:
+        if reader is self._reader and reader.cancelled():
+            self._items._close(CallError("the stream has ended, because its reader was cancelled"))
+            self.end()
 
 
 def _yields(fn: object) -> bool:

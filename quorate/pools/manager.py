@@ -44,6 +44,7 @@ from .manager_machine import (
     Refuse,
     Save,
     Stop,
+    Warn,
 )
 from .orders import ROLE
 from .runner import Runner
@@ -102,13 +103,19 @@ class Manager(Singleton[Any]):
     # -- callers -------------------------------------------------------------------------------------------
 
     def acquire(
-        self, ticket: str, version: str | None, node: str, waited_s: float, left_s: float
+        self,
+        ticket: str,
+        version: str | None,
+        node: str,
+        waited_s: float,
+        left_s: float,
+        avoid: Sequence[str] = (),
     ) -> Sequence[Any]:
         """Reply with `GRANTED`, a runner and whether the slot is reusable; or with a `Refusal` and its text."""
         caller: From[Sequence[Any]] = self.caller()
         self._callers[ticket], now = caller, self._clock.monotonic()
         self._machine.ask(
-            ticket, self._version if version is None else version, node, now - waited_s, now + left_s
+            ticket, self._version if version is None else version, node, now - waited_s, now + left_s, avoid
         )
         self._act()
         return caller.later()
@@ -246,6 +253,8 @@ class Manager(Singleton[Any]):
                 self._talk(runner, self._dismiss(self._pids[runner]))
             case Stop(runner, starter):
                 self._spawn(self._stop(runner, starter))
+            case Warn(text):
+                current_log(LOGGER).warning("%s", text)
             case _:
                 pass
 

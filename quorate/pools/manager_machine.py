@@ -14,6 +14,7 @@ Invariants:
 * The callers of one version get their slots in the order in which they began to wait.
 * While a version starves, no later caller of another version gets a slot. So the first runner that can be free makes room.
 * A runner without a version gets no more work once its starter is gone and a node has started after it: that may be a deploy.
+  It is spared only if the pool would stall otherwise.
 """
 
 import math
@@ -55,6 +56,7 @@ class Waiter(NamedTuple):
     version: str
     node: str
     until: float
+    avoid: Collection[str]
 
 
 class Grant(NamedTuple):
@@ -103,7 +105,11 @@ class Stop(NamedTuple):
     starter: str
 
 
-Effect = Grant | Refuse | Save | Boot | Admit | Dismiss | Stop
+class Warn(NamedTuple):
+    text: str
+
+
+Effect = Grant | Refuse | Save | Boot | Admit | Dismiss | Stop | Warn
 
 
 @dataclass(slots=True, eq=False)
@@ -115,6 +121,8 @@ class _Runner:
     adopted: bool = False
     node: str = ""
     present: bool = False
+    leaving: bool = False  # by its own decision
+    spared: frozenset[str] = frozenset()  # although it is outdated, it serves while it holds one of these
     linked: bool | None = None  # None until the first report, or the first failure to get one
     idle_since: float | None = None
     held: set[str] = field(default_factory=set)
@@ -161,13 +169,15 @@ class ManagerMachine:
 
     # -- callers -------------------------------------------------------------------------------------------
 
-    def ask(self, ticket: str, version: str, node: str, since: float, until: float) -> None:
-        """A caller on `node`, which has waited `since` then, wants a slot."""
+    def ask(
+        self, ticket: str, version: str, node: str, since: float, until: float, avoid: Collection[str] = ()
+    ) -> None:
+        """A caller on `node`, which has waited `since` then, wants a slot, if possible not on the nodes in `avoid`."""
         if len(self._waiters) >= self._limits.max_waiting:
             self.effects.append(Refuse(ticket, "full"))
         elif ticket not in self._waiters:
             self._asked += 1
-            waiter = self._waiters[ticket] = Waiter(since, self._asked, ticket, version, node, until)
+            waiter = self._waiters[ticket] = Waiter(since, self._asked, ticket, version, node, until, avoid)
             insort(self._queues.setdefault(version, []), waiter)
 
     def release(self, ticket: str) -> None:
@@ -270,7 +280,7 @@ class ManagerMachine:
             runner.stage = "ready"
             self._failures.pop(runner.record.version, None)
         if leaving:
-            runner.stage = "draining"
+            runner.stage, runner.leaving = "draining", True
         runner.slots, runner.linked, runner.held = slots, True, set(held).difference(runner.released)
         runner.released.clear()
         for ticket in (*held, *ended):
@@ -291,6 +301,7 @@ class ManagerMachine:
         """Add the effects that are due. Returns when to call it again, if nothing happens before."""
         self._answers = BATCH
         self._expire(now)
+        self._spare(now)
         self._serve(now)
         if not self._answers:
             return now
@@ -302,6 +313,7 @@ class ManagerMachine:
             self._grow(self._version, now)
         self._save()
         times = [idle_until, *(queue[0].until for queue in self._queues.values())]
+        times += [at for queue in self._queues.values() if (at := self._patient_until(queue[0])) > now]
         times += [next(iter(one.grants.values())) for one in self._runners.values() if one.grants]
         times += [one.until if one.until > now else one.until + FORGET_S for one in self._failures.values()]
         return min(times) if self._answers else now
@@ -314,7 +326,11 @@ class ManagerMachine:
             while self._answers and queue and queue[0].until <= now:
                 self._refuse(queue[0], "again")
         for runner in self._runners.values():
-            if runner.stage == "ready" and self._is_outdated(runner.record):
+            if (
+                runner.stage == "ready"
+                and self._is_outdated(runner.record)
+                and not runner.spared & runner.held
+            ):
                 runner.stage = "draining"
             while runner.grants and runner.grants[ticket := next(iter(runner.grants))] <= now:
                 reachable("pools: a slot that was never used is free again")
@@ -339,7 +355,7 @@ class ManagerMachine:
             return None
         for first in sorted(queue[0] for queue in self._queues.values()):
             own, failure = self._of(first.version), self._failures.get(first.version)
-            patient = now - first.since < PATIENCE * self._limits.wait_s
+            patient = now < self._patient_until(first)
             if len(own) == len(self._runners) or (failure is not None and now < failure.until):
                 continue
             if not any(one.coming or (one.serves and (patient or one.busy < one.slots)) for one in own):
@@ -347,17 +363,43 @@ class ManagerMachine:
         return None
 
     def _grant(self, version: str, now: float, starved: Waiter | None) -> None:
+        """Spread the work over the `min` runners, which stay anyway. Then fill the oldest, so that the others become idle."""
+
+        def rank(at: int, runner: _Runner) -> tuple[float, int, _Runner]:
+            return runner.busy if at < self._limits.min else math.inf, at, runner
+
         queue, own = self._queues[version], enumerate(self._of(version))
-        free = [(one.busy, at, one) for at, one in own if one.serves and one.busy < one.slots]
+        free = [rank(at, one) for at, one in own if one.serves and one.busy < one.slots]
         heapify(free)
         while self._answers and free and queue and (starved is None or queue[0] < starved):
-            (_, at, runner), waiter = heappop(free), queue[0]
+            waiter, passed = queue[0], [heappop(free)]
+            while free and passed[-1][2].node in waiter.avoid:
+                passed.append(heappop(free))
+            _, at, runner = passed.pop()
             self._remove(waiter)
             runner.grants[waiter.ticket] = now + GRANT_S
             runner.idle_since = None
             self.effects.append(Grant(waiter.ticket, runner.record.id, reusable=not self._waiters))
-            if runner.busy < runner.slots:
-                heappush(free, (runner.busy, at, runner))
+            for one in [*passed, rank(at, runner)] if runner.busy < runner.slots else passed:
+                heappush(free, one)
+
+    def _spare(self, now: float) -> None:
+        """If outdated runners block the pool for too long, let them serve for as long as their present work lasts."""
+        limits, queue, runners = self._limits, self._queues.get(""), self._runners.values()
+        if not queue or now < self._patient_until(queue[0]) or len(runners) != limits.max:
+            return
+        if all(one.stage == "draining" and one.held for one in runners):
+            for runner in runners:
+                if self._is_outdated(runner.record) and not runner.leaving:
+                    runner.stage, runner.spared = "ready", frozenset(runner.held)
+                    text = (
+                        f"the runner {runner.record.id} may have the code from before a restart. It goes on taking calls, because "
+                        f"its work lasts and the pool {limits.name!r} is at its `max`. Set Node(version=...), or raise `max`"
+                    )
+                    self.effects.append(Warn(text))
+
+    def _patient_until(self, waiter: Waiter) -> float:
+        return waiter.since + PATIENCE * self._limits.wait_s
 
     def _retire(self, now: float) -> float:
         """Dismiss the runners that are drained, or idle for too long. Returns when the next one will be."""

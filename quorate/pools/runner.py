@@ -8,8 +8,9 @@ The `Runner` process is gated by that session, as a singleton is, and so is all 
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, NamedTuple, Protocol
 
 from quorate.consensus import Get, Put, Session, SessionLost, Store, StoreError, absent
@@ -18,7 +19,6 @@ from quorate.core import (
     CallerError,
     ConfigError,
     Down,
-    Exit,
     From,
     GenServer,
     MonitorRef,
@@ -26,42 +26,35 @@ from quorate.core import (
     NotCallable,
     Pid,
     ProcessNode,
-    RemoteError,
     ResultLost,
     Timer,
-    reentrant,
     sleep,
     timeout,
 )
 from quorate.core.goals import reachable
+from quorate.core.lanes.stats import LinkStats
 from quorate.core.processes.tasks.task import start_task
 from quorate.core.runtime.worker import Worker
 from quorate.core.servers.dependents import Dependents
 from quorate.core.servers.start import start
 from quorate.core.values.pid import SHUTDOWN
-from quorate.core.values.text import exception_parts
 from quorate.registry.records.keys import RUNNERS
 
 from .declaration import Declaration, exported_pool
 from .errors import RunnerLost
 from .orders import Orders
+from .replies import DONE, EXITED, INVALID, LOST, OF_WORKERS, REFUSED, Reply
+from .source import END, Source
 from .workers import OtherVersion, Workers, blocks
 
-RUN, DETACH, SERVER = "run", "detach", "server"  # kinds of work
-DONE, REFUSED, INVALID, LOST, EXITED, UNSENT = range(
-    6
-)  # the first part of a reply; the second is a value or a text
+RUN, DETACH, SERVER, STREAM = "run", "detach", "server", "stream"  # kinds of work
 REPORT_S = 0.25  # work that ends sooner is not reported, because its caller releases the slot
 LEAVE_S = 2.0  # for calls that are under way to a runner that drains, so that they are refused and not lost
+DELIVER_S = 60.0  # for the last results to leave a runner that has to exit
 RETRY_S = 0.1
 
-Reply = Sequence[Any]
-_OF_WORKERS: dict[type, int] = {
-    RunnerLost: LOST,
-    NotCallable: INVALID,
-    ResultLost: UNSENT,
-    OtherVersion: REFUSED,
-}
+RUNNER_NODE: ContextVar[Any] = ContextVar("quorate_runner", default=None)
+"""The `Node` of the runner on which the code runs."""
 
 
 class Ending(NamedTuple):
@@ -79,6 +72,7 @@ class Member(Protocol):
     @property
     def version(self) -> str: ...
     async def ready(self, *, timeout_s: float = ...) -> None: ...
+    def link_stats(self) -> Mapping[str, LinkStats]: ...
 
 
 async def serve(
@@ -126,6 +120,9 @@ class _Life:
     def may_work(self) -> bool:
         return self._session.id == self._id and self._session.valid()
 
+    def sends(self) -> bool:
+        return any(link.signals.queued_bytes for link in self._member.link_stats().values())
+
     def _lasts_s(self) -> float:
         return self._session.lasts_s(self._id)
 
@@ -136,6 +133,7 @@ class _Life:
 
     async def join(self) -> None:
         node, boot_s = self.node, self._orders.boot_s
+        RUNNER_NODE.set(node)
         try:
             pool = exported_pool(node, self._orders.pool)
             if self._member.version != self._orders.version:
@@ -194,7 +192,7 @@ _DRAIN = "drain"  # a message to the runner
 class _Work:
     """The use of one slot. It is the `Caller` of the task that does the work."""
 
-    __slots__ = ("caller", "node", "pid", "reported", "runner", "ticket")
+    __slots__ = ("caller", "node", "pid", "reported", "runner", "streams", "ticket")
 
     def __init__(self, runner: "Runner", ticket: str, node: str | None, caller: From[Reply] | None) -> None:
         self.runner = runner
@@ -202,6 +200,7 @@ class _Work:
         self.node = node  # the work ends with the link to it
         self.caller = caller
         self.pid: Pid | None = None
+        self.streams = False  # `pid` is a `Source`
         self.reported = False  # the manager has to hear of its end
 
     def tell(self, *reply: object) -> None:
@@ -214,19 +213,19 @@ class _Work:
         self.caller = None
 
     def reply(self, value: Any) -> None:
-        self.runner._ended(self)
         self.tell(*value)
+        self.runner._ended(self)
 
     def fail(self, error: Exception) -> None:
-        self.runner._ended(self)
         if isinstance(error, CalleeExited):
             self.tell(EXITED if self.runner._stays() else LOST, str(error))
         elif self.caller is not None:
             self.caller.fail(error)
+        self.runner._ended(self)
 
 
 class Runner(GenServer):
-    """The process that callers and the manager talk to. Each work has a process of its own, except for streams."""
+    """The process that callers and the manager talk to. Each work has a process of its own."""
 
     def __init__(self, life: _Life, pool: Declaration) -> None:
         self.admitted = asyncio.Event()
@@ -243,7 +242,6 @@ class Runner(GenServer):
         self._idle_since = self._alone_since = self._clock.monotonic()
         self._leave_at = math.inf  # if it drains: when it exits, unless it has work
         self._why = ""
-        self.process.trap_exits = True  # a stream may link tasks to this process
         self.process.monitor_nodes(True)
 
     # -- the manager ---------------------------------------------------------------------------------------
@@ -306,6 +304,8 @@ class Runner(GenServer):
             return
         alone = max(self._idle_since + self._pool.idle_s, self._alone_since + self._pool.boot_s)
         left_s = (self._leave_at if self._why else alone) - self._clock.monotonic()
+        if left_s <= 0 and self._clock.monotonic() < self._idle_since + DELIVER_S and self._life.sends():
+            left_s = RETRY_S
         if self._exit_timer is not None:
             self._exit_timer.cancel()
         if left_s > 0:
@@ -327,13 +327,15 @@ class Runner(GenServer):
     # -- callers -------------------------------------------------------------------------------------------
 
     def work(self, ticket: str, node: str, kind: str, name: str, /, *args: Any, **kwargs: Any) -> Reply:
-        """Run a function for a caller on `node`, or start a server."""
+        """Run a function for a caller on `node`, or start a server, or the `Source` of a generator."""
         caller: From[Reply] = self.caller()
         exports = self._node.exports
         thing = exports.startable(name) if kind == SERVER else exports.function(name)
         if (refusal := self._refusal(ticket, name, thing)) is not None:
             return refusal
         work = self._begin(ticket, None if kind == DETACH else node, caller)
+        if kind == STREAM:
+            return DONE, self._open(work, thing)
         body: Callable[..., Awaitable[Reply]] = self._hold if kind == SERVER else self._call
         work.pid = start_task(self._node.kernel, body, (work, thing, args, kwargs), {}, work, None).pid
         if kind != RUN:
@@ -345,43 +347,25 @@ class Runner(GenServer):
                 return DONE, None
         return caller.later()
 
-    @reentrant
-    async def items(
-        self, ticket: str, name: str, skip: int, /, *args: Any, **kwargs: Any
-    ) -> AsyncIterator[Reply]:
-        """Yield what a generator yields, but for the first `skip` items."""
-        fn: Any = self._node.exports.function(name)
-        if (refusal := self._refusal(ticket, name, fn)) is not None:
-            yield refusal
-            return
-        work = self._begin(ticket, None, None)  # a stream ends with its reader anyway
-        work.reported = True
+    def _open(self, work: _Work, fn: object) -> Pid:
+        kernel = self._node.kernel
+        work.pid = pid = start(kernel, Source, (fn, self._life.workers, self._failure), {}).pid
+        work.streams = work.reported = True
+        kernel.watch(pid, lambda _: self._ended(work))
         self._report()
-        try:
-            items: AsyncGenerator[Any, None] = (
-                self._life.workers.stream(fn, args, kwargs) if blocks(fn) else fn(*args, **kwargs)
-            )
-            async with aclosing(items):
-                async for item in items:
-                    if (skip := skip - 1) < 0:
-                        yield DONE, item
-        except (Exception, Exit, SystemExit, asyncio.CancelledError) as error:
-            task = asyncio.current_task()
-            if isinstance(error, asyncio.CancelledError) and (task is None or task.cancelling()):
-                raise
-            if not blocks(fn) or type(error) not in _OF_WORKERS:
-                raise CallerError(RemoteError(*exception_parts(error))) from None
-            yield self._failure(error)
-        finally:
-            self._ended(work)
+        return pid
 
     def cancel(self, ticket: str) -> None:
         work = self._work.get(ticket)
         if work is None:
             self._note_end(ticket)
         elif work.pid is not None:
-            work.reported = True
-            self._node.kernel.stop_process(work.pid, SHUTDOWN)
+            work.reported, kernel = True, self._node.kernel
+            if work.streams:  # the end of its stream cancels the generator, which gets time to clean up
+                kernel.send(work.pid, END)
+                self._clock.call_later(kernel.config.exit_deadline_s, kernel.stop_process, work.pid, SHUTDOWN)
+            else:
+                kernel.stop_process(work.pid, SHUTDOWN)
             self._report()
 
     def _refusal(self, ticket: str, name: str, thing: object) -> Reply | None:
@@ -431,7 +415,7 @@ class Runner(GenServer):
         """The reply for an error of `Workers`."""
         if isinstance(error, OtherVersion):
             self._leave(str(error), LEAVE_S)
-        return _OF_WORKERS[type(error)], str(error)
+        return OF_WORKERS[type(error)], str(error)
 
     async def _hold(
         self, work: _Work, server: Callable[..., GenServer], args: tuple[Any, ...], kwargs: Mapping[str, Any]

@@ -3,12 +3,24 @@
 If no other caller waits, the node keeps a slot for `REUSE_S` after its grant. So calls in sequence skip the manager.
 """
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from quorate.consensus import Session, StoreError
-from quorate.core import CallError, Pid, ProcessNode, QuorateError, Ref, sleep
+from quorate.core import (
+    Busy,
+    CalleeExited,
+    CallError,
+    NodeDown,
+    Pid,
+    ProcessNode,
+    QuorateError,
+    Ref,
+    sleep,
+    timeout,
+)
 from quorate.core.runtime.backoff import backoff_s
 from quorate.registry import DoesNotStart, Name, Singletons
 
@@ -17,7 +29,8 @@ from .errors import BootFailed, PoolError, PoolFull, PoolTimeout
 from .manager import GRANTED, Manager
 
 REUSE_S = 0.05
-RETRY_S = 0.05
+RETRY_S, MAX_RETRY_S = 0.05, 0.4
+AVOID_S = 30.0  # for which this node prefers other runners to one that it could not reach
 UNHOSTED_S = 5.0  # for a node that can run the manager to appear
 UNLINKED = 5  # grants of a runner that cannot be reached, before the caller gives up
 
@@ -43,10 +56,6 @@ class Turn:
         self.unlinked: tuple[str, ...] = ()  # the last runners, if they could not be reached
         self.lost: str | None = None  # why an earlier attempt has an unknown outcome
 
-    def missed(self, unlinked: str | None) -> None:
-        self.misses += 1
-        self.unlinked = (*self.unlinked, unlinked) if unlinked else ()
-
     def repeat(self, why: str) -> None:
         self.since, self.misses, self.unlinked, self.lost = None, 0, (), why
         self.repeats += 1
@@ -66,7 +75,11 @@ class Slots:
         self._node, self._singletons, self._pool, self._version = node, singletons, pool, version
         self._clock = node.runtime.clock
         self._manager: Ref[Manager] | None = None
-        self._answers = False  # the manager has replied to the last request
+        self._answers = False  # the manager that was found last has sent no caller away since
+        self._found = 0  # how often one was found
+        self._finding = asyncio.Lock()
+        self._problem = ""  # why none is found
+        self._unlinked: dict[str, float] = {}  # the nodes of runners, with the end of `AVOID_S`
         self._session = session
         self._unhosted_since: float | None = None
         self._spare: list[Slot] = []
@@ -99,6 +112,14 @@ class Slots:
             with suppress(QuorateError, RuntimeError):  # the node may be stopping
                 self._manager.cast(Manager.release, ticket)
 
+    def missed(self, slot: Slot, turn: Turn, *, unlinked: bool = False) -> None:
+        """A slot was of no use, and nothing has happened in it. `unlinked`: its runner cannot be reached."""
+        self.release(slot.ticket)
+        turn.misses += 1
+        turn.unlinked = (*turn.unlinked, slot.runner.node) if unlinked else ()
+        if unlinked:
+            self._unlinked[slot.runner.node] = self._clock.monotonic() + AVOID_S
+
     async def take(self, turn: Turn) -> Slot:
         """Wait for a slot. Raises `PoolError`."""
         pool = self._pool
@@ -118,44 +139,24 @@ class Slots:
             self._asking -= 1
 
     async def _wait(self, since: float) -> Slot:
-        pool, problem = self._pool, ""
-        while (left_s := since + pool.wait_s - self._clock.monotonic()) > 0:
-            if self._node.kernel.stopping:
-                raise PoolError(
-                    f"{self._node.name} is stopping, so nothing happened in the pool {pool.name!r}"
-                )
-            self._tickets += 1
-            ticket = f"{self._node.name}/{self._node.creation}/{self._tickets}"
-            try:
-                answer = await self._ask(ticket, pool.wait_s - left_s, left_s)
-            except PoolError:
-                raise
-            except DoesNotStart as error:
-                self._answers = False
-                raise PoolError(
-                    f"the pool {pool.name!r} has no manager, so nothing happened: {error}"
-                ) from None
-            except (CallError, StoreError) as error:
-                self._answers, answer = False, ["again"]
-                self.release(ticket)
-                if self._clock.monotonic() < since + pool.wait_s or isinstance(error, StoreError):
-                    problem = f" Its manager was last out of reach: {error}."
-            except BaseException as error:
-                self.release(ticket)
-                if not (isinstance(error, RuntimeError) and self._node.kernel.stopping):
-                    raise
-                continue  # a node that stops makes no reference to the manager
-            match answer:
-                case [code, Pid() as runner, reusable, *_] if code == GRANTED:
+        pool, until = self._pool, since + self._pool.wait_s
+        while until > self._clock.monotonic():
+            if self._finding.locked() or not self._answers:
+                with suppress(TimeoutError):
+                    async with timeout(self._clock, until - self._clock.monotonic()), self._finding:
+                        await self._find_manager(until)
+                if not self._answers:
+                    continue
+            match await self._ask(since, until):
+                case [code, Pid() as runner, reusable, *_], ticket if code == GRANTED:
                     return Slot(runner, ticket, self._clock.monotonic() + REUSE_S if reusable else 0.0)
-                case ["full", *_]:
+                case ["full", *_], _:
                     raise self._full()
-                case ["boot", text, *_]:
+                case ["boot", text, *_], _:
                     raise BootFailed(f"the pool {pool.name!r} has no runner, so nothing happened: {text}")
                 case _:
-                    await sleep(
-                        self._clock, min(RETRY_S, max(0, since + pool.wait_s - self._clock.monotonic()))
-                    )
+                    pass
+        problem = self._problem
         if not self._session.valid():
             problem = f" {self._node.name} cannot reach the cluster's store."
         raise PoolTimeout(
@@ -163,20 +164,66 @@ class Slots:
             "raise its `max` or `wait_s`"
         )
 
-    async def _ask(self, ticket: str, waited_s: float, left_s: float) -> Sequence[Any]:
-        name = manager_name(self._pool.name)
-        if not self._answers or self._manager is None:
+    async def _ask(self, since: float, until: float) -> tuple[Sequence[Any], str]:
+        """Returns the manager's answer, and the ticket."""
+        assert self._manager is not None
+        self._require_running()
+        node, now, found = self._node, self._clock.monotonic(), self._found
+        self._tickets += 1
+        ticket, left_s = f"{node.name}/{node.creation}/{self._tickets}", max(0.001, until - now)
+        if self._unlinked:
+            self._unlinked = {runner: end for runner, end in self._unlinked.items() if end > now}
+        answer: Sequence[Any] = ["again"]
+        try:
+            answer = await self._manager.within(left_s).call(
+                Manager.acquire, ticket, self._version, node.name, now - since, left_s, list(self._unlinked)
+            )
+        except (NodeDown, CalleeExited, Busy):
+            pass  # no manager has the ticket for long
+        except (CallError, StoreError, DoesNotStart):
+            self.release(ticket)
+        except BaseException as error:
+            self.release(ticket)
+            if isinstance(error, RuntimeError):
+                self._require_running()
+            raise
+        if answer[0] == "again" and found == self._found and self._clock.monotonic() < until:
+            self._answers = False
+        return answer, ticket
+
+    async def _find_manager(self, until: float) -> None:
+        """Return when a manager has answered. One caller does this, and the others follow it in a turn of the loop each."""
+        name, attempts = manager_name(self._pool.name), int(self._manager is not None)
+        while not self._answers:
+            if attempts:
+                await sleep(self._clock, backoff_s(attempts - 1, RETRY_S, MAX_RETRY_S))
+            attempts += 1
+            self._require_running()
             if not self._is_hosted(name):
-                return ["again"]
+                continue
             kind: Any = self._node.exports.startable(name)
-            began = self._clock.monotonic()
-            self._manager = await self._singletons.get(Name(kind, name), timeout_s=left_s)
-            spent_s = self._clock.monotonic() - began
-            waited_s, left_s = waited_s + spent_s, max(0.001, left_s - spent_s)
-        manager = self._manager.within(left_s)
-        answer = await manager.call(Manager.acquire, ticket, self._version, self._node.name, waited_s, left_s)
-        self._answers = True
-        return answer
+            left_s = max(0.001, until - self._clock.monotonic())
+            try:
+                self._problem = self._problem or " Its manager has not replied."
+                self._manager = await self._singletons.get(Name(kind, name), timeout_s=left_s)
+                await self._manager.within(left_s).call(Manager.status)
+            except DoesNotStart as error:
+                raise PoolError(
+                    f"the pool {self._pool.name!r} has no manager, so nothing happened: {error}"
+                ) from None
+            except (CallError, StoreError) as error:
+                self._problem = f" Its manager was last out of reach: {error}."
+            except RuntimeError:  # a node that stops makes no reference to the manager
+                self._require_running()
+                raise
+            else:
+                self._answers, self._problem, self._found = True, "", self._found + 1
+
+    def _require_running(self) -> None:
+        if self._node.kernel.stopping:
+            raise PoolError(
+                f"{self._node.name} is stopping, so nothing happened in the pool {self._pool.name!r}"
+            ) from None
 
     def _is_hosted(self, name: str) -> bool:
         """Whether a node can run the manager. Raises `PoolError` if this node has known for a while that none can."""

@@ -90,3 +90,19 @@ async def test_without_a_version_a_runner_of_the_last_old_node_does_not_outlast_
     await s.restart("n1")
     await s.run(nap, "new")
     assert old not in s.runners.running()
+
+
+@long
+@scene(max=1, max_concurrency=3, wait_s=20)
+async def test_without_a_version_a_runner_that_cannot_be_replaced_serves_until_its_server_exits(s):
+    server = await s.on(lambda pool: pool.start_server(Echo))
+    (old,) = s.runners.running()
+    await s.restart("n1")
+    assert await s.run(nap, "first") == "first"
+    began = s.sim.now
+    assert await s.run(nap, "second") == "second"
+    assert s.sim.now - began < 1 and s.runners.running() == [old]
+    await s.on(lambda _: asyncio.sleep(0, server.cast(Echo.quit)))
+    await s.sim.run_for(0.5)
+    await s.run(nap, "new")
+    assert old not in s.runners.running()
