@@ -6,6 +6,7 @@ has exited. The exit codes are those of `failures.py`, and 4 if it has lost its 
 
 import asyncio
 import contextlib
+import importlib.util
 import inspect
 import logging
 import os
@@ -76,6 +77,7 @@ def application_node(target: str) -> Node:
         raise ConfigError(f"runner {target}: write it as module:name, for example app:node")
     try:
         with no_programs(), importing_for_runner():
+            _set_up_django(target)
             found = load("runner", target)
             if (node := _node_of(found)) is None and _takes_no_arguments(found):
                 node = _node_of(found := found())
@@ -93,6 +95,17 @@ def application_node(target: str) -> Node:
         "needs quorate.start() or quorate.connect()"
     )
     return node
+
+
+def _set_up_django(target: str) -> None:
+    """Models can be imported only after this, which is otherwise the job of `manage.py` or `wsgi.py`."""
+    if os.environ.get("DJANGO_SETTINGS_MODULE") and importlib.util.find_spec("django"):
+        try:
+            importlib.import_module("django").setup()
+        except Exception as error:
+            raise ConfigError(
+                f"runner {target}: django.setup() failed: {type(error).__name__}: {error}"
+            ) from error
 
 
 def _node_of(found: object) -> Node | None:

@@ -34,7 +34,8 @@ class Command:
 
     * `start` launches a runner, and exits. It may use `{id}`, `{group}`, `{pool}`, `{version}` and `{env}`. An argument with
       `{env}` is repeated for each variable that the runner needs, as `NAME=value`. They are also in the command's environment.
-    * `stop` stops and removes a runner. It may use `{id}` and `{group}`. It may fail for a runner that `list` does not show.
+    * `stop` stops and removes a runner. It may use `{id}` and `{group}`. It may fail for a runner that `list` does not show;
+      the first such failure is logged as a warning.
     * `list` prints the ids of the runners that are starting or running, among any other text. It may use `{group}`.
     * `output` prints the end of a runner's output, for the error after a failed boot. It may use `{id}` and `{group}`.
     * `timeout_s`: a command that takes longer is killed, and has failed. A pool may give up sooner: on `start` after its
@@ -60,6 +61,7 @@ class Command:
         self._stop = _Line("stop", stop, ("id", "group"), timeout_s)
         self._list = _Line("list", list, ("group",), timeout_s)
         self._output = None if output is None else _Line("output", output, ("id", "group"), timeout_s)
+        self._warned = False
         if "id" not in self._stop.uses:
             raise ConfigError("the stop command must say which runner to stop: put {id} into an argument")
 
@@ -74,7 +76,13 @@ class Command:
         except ChildProcessError as error:
             if id in await self.list(values["group"]):
                 raise
-            log.info("the runner %s is not listed any more, and %s", id, error)
+            log.log(
+                logging.INFO if self._warned else logging.WARNING,
+                "the runner %s has exited, and %s. Unless the platform removes such runners itself, they pile up there",
+                id,
+                error,
+            )
+            self._warned = True
 
     async def list(self, group: str) -> Collection[str]:
         printed = await self._list.run({"group": group})

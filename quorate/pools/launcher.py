@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from quorate.core import ConfigError, ProcessNode, QuorateError, timeout
+from quorate.core import ConfigError, ProcessNode, QuorateError, current_log, timeout
 from quorate.core.processes.calls import Request
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.local_names import node_itself
@@ -19,6 +19,7 @@ from .errors import PoolError
 from .manager_machine import Record
 from .orders import Orders
 
+LOGGER = "quorate.pools"
 SERVICE = "quorate.pool.backend"
 PATIENCE_S = 15.0  # for `stop` and `list`
 OUTPUT_S = 3.0
@@ -30,6 +31,7 @@ class Launcher:
 
     def __init__(self, kernel: Kernel, pool: Declaration, group: str) -> None:
         self._kernel, self._pool, self._group = kernel, pool, group
+        self._lists = True  # the last `list` has not failed
 
     async def start(self, record: Record) -> str:
         """Returns why the runner was not started, or ""."""
@@ -50,7 +52,20 @@ class Launcher:
         await self._ask_any(starter, "stop", id)
 
     async def list(self, starter: str) -> tuple[str, ...]:
-        return tuple(await self._ask_any(starter, "list", self._group))
+        try:
+            ids = tuple(await self._ask_any(starter, "list", self._group))
+        except QuorateError as error:
+            if self._lists:
+                current_log(LOGGER).warning(
+                    "the back end of the pool %r cannot list its runners, so one without a record is not stopped, and one that "
+                    "exits in its boot is noticed only after boot_s: %s",
+                    self._pool.name,
+                    error,
+                )
+            self._lists = False
+            raise
+        self._lists = True
+        return ids
 
     async def _ask_any(self, starter: str, *request: str) -> Any:
         if starter != self._kernel.name:

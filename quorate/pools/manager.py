@@ -31,7 +31,7 @@ from quorate.registry import Singleton, decode_member
 from quorate.registry.records.keys import MEMBERS, RUNNERS
 
 from .declaration import Declaration, manager_name
-from .launcher import PATIENCE_S, Launcher
+from .launcher import LOGGER, PATIENCE_S, Launcher
 from .manager_machine import (
     BATCH,
     Admit,
@@ -50,7 +50,6 @@ from .orders import ROLE
 from .runner import Runner
 from .status import PoolStatus, to_values
 
-LOGGER = "quorate.pools"
 GRANTED = "granted"
 FORMAT = 1  # of the checkpoint
 RETRY_S = 0.2

@@ -3,6 +3,7 @@
 import math
 import re
 from dataclasses import KW_ONLY, dataclass
+from inspect import iscoroutinefunction, unwrap
 
 from quorate.core import ConfigError
 
@@ -51,6 +52,12 @@ class Pool:
                 f"the back end of the pool {name!r} must be an object with start, stop and list, such as "
                 f'quorate.pools.Subprocess("app:node"), not {self.backend!r:.100}'
             )
+        for one in ("start", "stop", "list", "output"):
+            method = getattr(self.backend, one, None)
+            if callable(method) and not (iscoroutinefunction(method) or iscoroutinefunction(unwrap(method))):
+                raise ConfigError(
+                    f"`{one}` of the back end of the pool {name!r} must be `async def`. Put what blocks into `asyncio.to_thread`"
+                )
         self._check_count("max", 1, RUNNERS_LIMIT)
         self._check_count("min", 0, self.max)
         self._check_count("max_concurrency", 1, 1000)

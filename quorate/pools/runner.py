@@ -26,6 +26,7 @@ from quorate.core import (
     NotCallable,
     Pid,
     ProcessNode,
+    RemoteError,
     ResultLost,
     Timer,
     sleep,
@@ -410,6 +411,9 @@ class Runner(GenServer):
             if work.caller is None:
                 raise  # so that it is logged
             return self._failure(error)
+        except RemoteError as error:
+            error.add_note(f"In the process of the function:\n{error.traceback_text}")  # for the log
+            raise
 
     def _failure(self, error: BaseException) -> Reply:
         """The reply for an error of `Workers`."""

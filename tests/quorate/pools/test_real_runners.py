@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -20,7 +21,7 @@ from tests.ports import free_ports
 from tests.support import run
 
 from . import application
-from .machine import PATIENCE_S, machine_in
+from .machine import PATIENCE_S, ROOT, machine_in
 
 ORDERS = Orders("work", "work-1-a", boot_s=PATIENCE_S)
 LAUNCH = Launch(ORDERS.id, "work-1", "work", "", ORDERS.environment())
@@ -397,3 +398,45 @@ def test_a_pool_goes_from_0_to_4_to_0_while_its_manager_and_a_runner_are_killed(
 
     run(main())
     assert machine.files() == []
+
+
+DJANGO_JOBS = """
+import os
+from django.contrib.sessions.models import Session
+import quorate
+
+def count():
+    return Session.objects.count()
+
+async def nested():
+    return (await quorate.current_runner().pools())[0].name
+
+pool = quorate.Pool("p", quorate.pools.Subprocess("shop.work:cluster", directory=os.getcwd()), idle_s=1)
+cluster = quorate.start(exports=[pool, count, nested], store="sqlite://pool.db")
+"""
+DJANGO_CALLER = """
+import os, time, django
+os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
+django.setup()
+from shop.work import cluster, count, nested, pool
+print(cluster.pool(pool).run(count), cluster.pool(pool).run(nested))
+while cluster.pool(pool).status().runners:
+    time.sleep(0.1)
+"""
+
+
+@pytest.mark.long
+def test_a_runner_sets_django_up_before_it_imports_the_models(machine):
+    shutil.copytree(ROOT / "examples/web/django_site", machine.directory, dirs_exist_ok=True)
+    (machine.directory / "shop/work.py").write_text(DJANGO_JOBS)
+    for arguments in (["manage.py", "migrate"], ["-c", DJANGO_CALLER]):
+        done = subprocess.run(
+            [sys.executable, *arguments], capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        )
+        assert done.returncode == 0, done.stderr
+    assert "0 p" in done.stdout.splitlines()
+
+
+def test_the_node_of_the_application_says_how_to_reach_that_of_the_runner(machine):
+    with pytest.raises(RuntimeError, match=r"not open: .*quorate.current_runner\(\)"):
+        application_node(f"{application.__name__}:node").members()
