@@ -390,7 +390,7 @@ class ManagerMachine:
             return
         if all(one.stage == "draining" and one.held for one in runners):
             for runner in runners:
-                if self._is_outdated(runner.record) and not runner.leaving:
+                if self._is_outdated(runner.record) and not runner.leaving and runner.busy < runner.slots:
                     runner.stage, runner.spared = "ready", frozenset(runner.held)
                     text = (
                         f"the runner {runner.record.id} may have the code from before a restart. It goes on taking calls, because "
