@@ -124,8 +124,8 @@ class PoolRef:
     def stream(self, fn: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[Any, None]:
         """Read what a generator yields on a runner: `async for frame in pool.stream(frames, path)`.
 
-        It starts when the first item is asked for, and ends when the stream is closed or no longer referred to, or the task
-        that has read the last item is cancelled. If an `@idempotent` generator runs again, as many items are dropped as were read.
+        It starts when the first item is asked for, and ends when the stream is closed or no longer referred to, or if the task
+        that has taken the last item is cancelled before the next is asked for. If an `@idempotent` generator runs again, as many items are dropped as were read.
         """
         if not _yields(fn):
             raise TypeError(f"{fn!r:.200} is not a generator function; use run()")
@@ -203,6 +203,7 @@ class PoolRef:
                         position, turn.repeats = position + 1, 0
                         reading.by(asyncio.current_task())
                         yield reply[1]
+                        reading.by(None)  # a cancellation arrives by itself during the wait
                     else:
                         self._slots.release(slot.ticket)
                         return
@@ -301,12 +302,11 @@ class _Reading:
         self._reader: asyncio.Task[Any] | None = None
 
     def by(self, reader: "asyncio.Task[Any] | None") -> None:
-        if reader is not self._reader:
-            if self._reader is not None:
-                self._reader.remove_done_callback(self._done)
-            if reader is not None:
-                reader.add_done_callback(self._done)
-            self._reader = reader
+        if self._reader is not None:
+            self._reader.remove_done_callback(self._done)
+        if reader is not None:
+            reader.add_done_callback(self._done)
+        self._reader = reader
 
     def end(self) -> None:
         self.by(None)

@@ -14,7 +14,7 @@ Invariants:
 * The callers of one version get their slots in the order in which they began to wait.
 * While a version starves, no later caller of another version gets a slot. So the first runner that can be free makes room.
 * A runner without a version gets no more work once its starter is gone and a node has started after it: that may be a deploy.
-  It is spared only if the pool would stall otherwise.
+  It is spared only if its work lasts, and callers have no other slot.
 """
 
 import math
@@ -35,7 +35,7 @@ BATCH = 100  # callers that one decision answers, and effects in one turn of the
 GRANT_S = 2.0  # after this time, a slot that is neither released nor reported is free again
 FIRST_DELAY_S, MAX_DELAY_S = 0.5, 30.0  # after a failed boot
 FORGET_S = 60.0  # after the delay, failed boots are forgotten unless there is another
-PATIENCE = 0.25  # of `wait_s`: then a caller starves even if its version has runners
+PATIENCE = 0.25  # of `wait_s`: then a caller starves even if its version has runners, and an outdated runner is spared
 
 Refusal = Literal["again", "full", "boot"]
 
@@ -121,7 +121,8 @@ class _Runner:
     adopted: bool = False
     node: str = ""
     present: bool = False
-    leaving: bool = False  # by its own decision
+    spare_at: float = math.inf  # if it drains only because it is outdated
+    drains: int = 0  # how often it has begun that
     spared: frozenset[str] = frozenset()  # although it is outdated, it serves while it holds one of these
     linked: bool | None = None  # None until the first report, or the first failure to get one
     idle_since: float | None = None
@@ -280,7 +281,7 @@ class ManagerMachine:
             runner.stage = "ready"
             self._failures.pop(runner.record.version, None)
         if leaving:
-            runner.stage, runner.leaving = "draining", True
+            runner.stage, runner.spare_at = "draining", math.inf
         runner.slots, runner.linked, runner.held = slots, True, set(held).difference(runner.released)
         runner.released.clear()
         for ticket in (*held, *ended):
@@ -301,7 +302,6 @@ class ManagerMachine:
         """Add the effects that are due. Returns when to call it again, if nothing happens before."""
         self._answers = BATCH
         self._expire(now)
-        self._spare(now)
         self._serve(now)
         if not self._answers:
             return now
@@ -312,8 +312,7 @@ class ManagerMachine:
         if self._version not in self._queues:
             self._grow(self._version, now)
         self._save()
-        times = [idle_until, *(queue[0].until for queue in self._queues.values())]
-        times += [at for queue in self._queues.values() if (at := self._patient_until(queue[0])) > now]
+        times = [idle_until, self._spare(now), *(queue[0].until for queue in self._queues.values())]
         times += [next(iter(one.grants.values())) for one in self._runners.values() if one.grants]
         times += [one.until if one.until > now else one.until + FORGET_S for one in self._failures.values()]
         return min(times) if self._answers else now
@@ -331,7 +330,9 @@ class ManagerMachine:
                 and self._is_outdated(runner.record)
                 and not runner.spared & runner.held
             ):
-                runner.stage = "draining"
+                # Each time it waits twice as long, so that it outlasts calls that overlap.
+                runner.spare_at = now + PATIENCE * self._limits.wait_s * 2**runner.drains
+                runner.stage, runner.drains = "draining", runner.drains + 1
             while runner.grants and runner.grants[ticket := next(iter(runner.grants))] <= now:
                 reachable("pools: a slot that was never used is free again")
                 del runner.grants[ticket]
@@ -355,7 +356,7 @@ class ManagerMachine:
             return None
         for first in sorted(queue[0] for queue in self._queues.values()):
             own, failure = self._of(first.version), self._failures.get(first.version)
-            patient = now < self._patient_until(first)
+            patient = now - first.since < PATIENCE * self._limits.wait_s
             if len(own) == len(self._runners) or (failure is not None and now < failure.until):
                 continue
             if not any(one.coming or (one.serves and (patient or one.busy < one.slots)) for one in own):
@@ -383,23 +384,25 @@ class ManagerMachine:
             for one in [*passed, rank(at, runner)] if runner.busy < runner.slots else passed:
                 heappush(free, one)
 
-    def _spare(self, now: float) -> None:
-        """If outdated runners block the pool for too long, let them serve for as long as their present work lasts."""
-        limits, queue, runners = self._limits, self._queues.get(""), self._runners.values()
-        if not queue or now < self._patient_until(queue[0]) or len(runners) != limits.max:
-            return
-        if all(one.stage == "draining" and one.held for one in runners):
-            for runner in runners:
-                if self._is_outdated(runner.record) and not runner.leaving and runner.busy < runner.slots:
-                    runner.stage, runner.spared = "ready", frozenset(runner.held)
-                    text = (
-                        f"the runner {runner.record.id} may have the code from before a restart. It goes on taking calls, because "
-                        f"its work lasts and the pool {limits.name!r} is at its `max`. Set Node(version=...), or raise `max`"
-                    )
-                    self.effects.append(Warn(text))
-
-    def _patient_until(self, waiter: Waiter) -> float:
-        return waiter.since + PATIENCE * self._limits.wait_s
+    def _spare(self, now: float) -> float:
+        """If callers need the free slots of outdated runners whose work lasts, let those serve. Returns when the next one may."""
+        runners, due = self._runners.values(), math.inf
+        if "" not in self._queues or len(runners) != self._limits.max:
+            return due
+        if any(one.coming or one.stage == "stopping" for one in runners):
+            return due
+        for runner in runners:
+            if runner.stage != "draining" or not runner.held or runner.busy >= runner.slots:
+                continue
+            if runner.spare_at <= now:
+                runner.stage, runner.spared = "ready", frozenset(runner.held)
+                text = (
+                    f"the runner {runner.record.id} may have the code from before a restart. It goes on taking calls, because its "
+                    f"work lasts and the pool {self._limits.name!r} is at its `max`. Set Node(version=...), or raise `max`"
+                )
+                self.effects.append(Warn(text))
+            due = min(due, max(now, runner.spare_at))
+        return due
 
     def _retire(self, now: float) -> float:
         """Dismiss the runners that are drained, or idle for too long. Returns when the next one will be."""

@@ -4,6 +4,7 @@ If no other caller waits, the node keeps a slot for `REUSE_S` after its grant. S
 """
 
 import asyncio
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -76,7 +77,7 @@ class Slots:
         self._clock = node.runtime.clock
         self._manager: Ref[Manager] | None = None
         self._answers = False  # the manager that was found last has sent no caller away since
-        self._found = 0  # how often one was found
+        self._found_at = -math.inf
         self._finding = asyncio.Lock()
         self._problem = ""  # why none is found
         self._unlinked: dict[str, float] = {}  # the nodes of runners, with the end of `AVOID_S`
@@ -168,7 +169,7 @@ class Slots:
         """Returns the manager's answer, and the ticket."""
         assert self._manager is not None
         self._require_running()
-        node, now, found = self._node, self._clock.monotonic(), self._found
+        node, now, found = self._node, self._clock.monotonic(), self._found_at
         self._tickets += 1
         ticket, left_s = f"{node.name}/{node.creation}/{self._tickets}", max(0.001, until - now)
         if self._unlinked:
@@ -187,19 +188,21 @@ class Slots:
             if isinstance(error, RuntimeError):
                 self._require_running()
             raise
-        if answer[0] == "again" and found == self._found and self._clock.monotonic() < until:
+        if answer[0] == "again" and found == self._found_at and self._clock.monotonic() < until:
             self._answers = False
         return answer, ticket
 
     async def _find_manager(self, until: float) -> None:
         """Return when a manager has answered. One caller does this, and the others follow it in a turn of the loop each."""
-        name, attempts = manager_name(self._pool.name), int(self._manager is not None)
+        name, attempts = manager_name(self._pool.name), 0
+        pause_s = self._found_at + RETRY_S - self._clock.monotonic()
         while not self._answers:
-            if attempts:
-                await sleep(self._clock, backoff_s(attempts - 1, RETRY_S, MAX_RETRY_S))
-            attempts += 1
+            if pause_s > 0:
+                await sleep(self._clock, pause_s)
+            pause_s, attempts = backoff_s(attempts, RETRY_S, MAX_RETRY_S), attempts + 1
             self._require_running()
             if not self._is_hosted(name):
+                self._problem = " No running node with a weight over 0 exports it."
                 continue
             kind: Any = self._node.exports.startable(name)
             left_s = max(0.001, until - self._clock.monotonic())
@@ -217,7 +220,7 @@ class Slots:
                 self._require_running()
                 raise
             else:
-                self._answers, self._problem, self._found = True, "", self._found + 1
+                self._answers, self._problem, self._found_at = True, "", self._clock.monotonic()
 
     def _require_running(self) -> None:
         if self._node.kernel.stopping:

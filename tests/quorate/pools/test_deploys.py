@@ -106,3 +106,33 @@ async def test_without_a_version_a_runner_that_cannot_be_replaced_serves_until_i
     await s.sim.run_for(0.5)
     await s.run(nap, "new")
     assert old not in s.runners.running()
+
+
+@long
+@scene(max=2, max_concurrency=2, wait_s=20)
+async def test_an_outdated_runner_serves_impatient_callers_if_the_others_are_full(s):
+    await s.on(lambda pool: pool.start_server(Echo))
+    await s.restart("n1")
+    for _ in range(2):
+        await s.on(lambda pool: pool.start_server(Echo))
+    assert [one.busy for one in (await s.status()).runners] == [1, 2]
+    await s.sim.run_for(5)
+    assert await s.on(lambda pool: asyncio.wait_for(pool.run(nap, "soon"), 1)) == "soon"
+
+
+@long
+@scene(max=1, max_concurrency=2, wait_s=20)
+async def test_an_outdated_runner_is_replaced_although_long_calls_overlap(s):
+    async def load(pool):
+        while True:
+            await pool.run(nap, "long", 8)
+
+    loads = [s.on(load)]
+    await s.sim.run_for(4)
+    loads.append(s.on(load))
+    (old,) = s.runners.running()
+    await s.restart("n1")
+    await s.until(lambda: old not in s.runners.running())
+    for one in loads:
+        one.cancel()
+    await asyncio.wait(loads)

@@ -134,3 +134,21 @@ async def test_a_runner_that_is_told_to_stop_first_delivers_its_result(s):
     s.runners.terminate(runner)
     assert len(await call) == 8_000_000
     await s.until(lambda: not s.runners.existing(), 5)
+
+
+@scene()
+async def test_a_stream_goes_on_in_another_task_when_its_first_reader_is_cancelled(s):
+    async def work(pool):
+        frames, handed = pool.stream(ticks, 3), asyncio.Event()
+
+        async def first():
+            await anext(frames)
+            handed.set()
+            await asyncio.sleep(100)
+
+        reader = asyncio.create_task(first())
+        await handed.wait()
+        asyncio.get_running_loop().call_later(0.5, reader.cancel)
+        assert [frame async for frame in frames] == [1, 2]
+
+    await s.on(work)

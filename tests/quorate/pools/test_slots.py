@@ -56,3 +56,14 @@ def test_waiting_callers_send_nothing_until_there_is_a_manager_again(monkeypatch
         assert len(asked) == 49
 
     check()
+
+
+@long
+@scene(max=1, wait_s=12)
+async def test_all_waiting_callers_hear_that_no_node_can_manage_the_pool(s):
+    await s.on(lambda pool: pool.detach(nap, "holds", 100))
+    calls = [s.run(nap, label) for label in range(200)]
+    await s.sim.run_for(0.5)
+    await s.restart("n1", exports=[])
+    errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert all("has no manager" in str(error) for error in errors)
