@@ -432,14 +432,19 @@ class SingletonProxy:
             self.tell(self.route.host_gone, host)
 
     def perform(self, effects: Iterable[Effect]) -> None:
+        in_doubt: list[Fail] = []
         for effect in effects:
             if isinstance(effect, Send):
                 self._send(effect)
             elif isinstance(effect, SendFlush):
                 flush = Flush(self.router.transport.pid, effect.owner.fence, effect.token, effect.over)
                 self.router.transport.send(effect.owner.host, self.name, flush)
+            elif effect.failure is Failure.UNKNOWN:
+                in_doubt.append(effect)
             else:
                 self._fail(effect)
+        if in_doubt:  # all calls that were under way, and each wakes a task
+            self.router.kernel.in_slices(map(self._fail, in_doubt))
         if self.route.phase in UNSETTLED:
             self.router.unsettled[self.name] = self
         else:

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any, ClassVar
 
 import pytest
@@ -270,6 +271,28 @@ def test_thousands_of_routes_learn_of_lost_links_in_slices_and_after_those_that_
             assert here._router.lost_links.unaware
             await turns(60)
             assert not here._router.lost_links.unaware
+
+    run(main())
+
+
+def test_many_calls_of_one_singleton_fail_in_slices_when_its_link_is_lost() -> None:
+    async def main() -> None:
+        async with Singles("ab") as singles:
+            Slow.clock = singles.clock
+            for node in singles.nodes.values():
+                node.exports.export(Slow)
+            ref = await singles["b"].get(Name(Slow, "x"), pin=singles.full("a"))
+            await singles.runs_on("x", "a")
+            await ref.call(Slow.compute)
+            calls = [asyncio.ensure_future(ref.within(None).call(Slow.work, 100.0)) for _ in range(1000)]
+            await turns(50)
+            singles.wire.cut(singles.full("a"), singles.full("b"))
+            failed = [0]
+            for _ in range(50):
+                await turns(1)
+                failed.append(sum(call.done() for call in calls))
+            assert all(isinstance(call.exception(), NodeDown) for call in calls)
+            assert max(now - before for before, now in pairwise(failed)) <= 300
 
     run(main())
 
