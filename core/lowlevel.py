@@ -77,7 +77,7 @@ class LowLevel:
     def __init__(self, remote: RemoteProcesses, admin: AdminServer) -> None:
         self.links: LinkLayer | None = None
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
-        self.if_not_open = "use `async with node:`"  # the advice in that error
+        self.if_not_open = "use `async with node:`"  # the advice in the error of `not_open`
         self._remote = remote
         self._admin = admin
         self._kernel: Kernel | None = None
