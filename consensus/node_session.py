@@ -38,6 +38,10 @@ class NodeSession:
         self._ran_out()
         return NO_SESSION
 
+    def peek(self) -> int:
+        """`id` for a report, which has no effect. So an observer does not tell a paused node of its loss before the node looks."""
+        return self._holder.id if self._clock.monotonic() < self._holder.valid_until else NO_SESSION
+
     def valid(self) -> bool:
         if self._clock.monotonic() < self._holder.valid_until:
             return True

@@ -13,6 +13,8 @@ QUICK = (
     "any-term-believed",
     "acknowledged-before-replication",
     "name-stays-with-the-dead",
+    "acts-after-its-lease",
+    "gate-left-open",
     "handoff-loses-state",
     "reordered-after-reconnect",
     "lost-down",

@@ -254,7 +254,7 @@ class EtcdStore:
             applied_index=revision,
             revision=revision,
             keys=len(self._mirror.keys),
-            session=self.session.id,
+            session=self._keeper.session.peek(),
             voters=self._members,
         )
 

@@ -112,7 +112,7 @@ class MemberStore(StoreClient):
             applied_index=machine.applied_index,
             revision=self._revision,
             keys=len(machine),
-            session=self._keeper.session.id,
+            session=self._keeper.session.peek(),
             voters=tuple(sorted(map(name_of, self._configuration.voters))),
         )
 

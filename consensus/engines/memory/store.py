@@ -224,7 +224,7 @@ class MemoryStore:
             applied_index=self._view_index,
             revision=self._view_revision,
             keys=len(self._view),
-            session=self.session.id,
+            session=self._keeper.session.peek(),
             voters=tuple(store.holder for store in self._backend.members),
         )
 

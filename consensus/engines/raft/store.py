@@ -197,7 +197,7 @@ class RaftStore(StoreClient):
             applied_index=machine.applied_index,
             revision=self._revision,
             keys=len(machine),
-            session=self._keeper.session.id,
+            session=self._keeper.session.peek(),
             voters=tuple(self._voters.names()),
         )
 

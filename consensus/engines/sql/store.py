@@ -129,7 +129,7 @@ class SqlStore(StoreClient):
             applied_index=copy.n,
             revision=self._revision,
             keys=len(copy.machine),
-            session=self.session.id,
+            session=self._keeper.session.peek(),
         )
 
     def why_no_majority(self) -> str:
