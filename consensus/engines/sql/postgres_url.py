@@ -55,7 +55,7 @@ sslcert sslcrl sslkey sslmode sslnegotiation sslpassword sslrootcert target_sess
 """
 # These tune another client's pool, cache or sockets. A node has its own time limits.
 _IGNORED = """
-client_encoding command_timeout conn_health_checks conn_max_age connection_limit gssencmode keepalives keepalives_count
+client_encoding command_timeout conn_health_checks conn_max_age gssencmode keepalives keepalives_count
 keepalives_idle keepalives_interval load_balance_hosts max_overflow pool pool_max_conns pool_min_conns pool_size
 pool_timeout prepare_threshold prepared_statement_cache_size preparethreshold socket_timeout sslcompression sslsni
 statement_cache_size supa tcp_user_timeout uselibpqcompat workaround
@@ -94,6 +94,7 @@ class PostgresUrl:
     system_roots: bool  # the server's certificate is checked against the authorities of this machine
     connect_timeout_s: float  # for each host
     parameters: Mapping[str, str] = field(repr=False)
+    connection_limit: int | None = None  # for each node; None if the URL has none, or 0
 
     @property
     def where(self) -> str:
@@ -146,6 +147,9 @@ def read_url(text: str) -> PostgresUrl:
     timeout = given.pop("connect_timeout", "0")
     if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]+)?", timeout):
         raise ConfigError("connect_timeout in the PostgreSQL URL must be a number of seconds")
+    limit = given.pop("connection_limit", "0")
+    if not re.fullmatch(r"[0-9]{1,6}", limit):
+        raise ConfigError("connection_limit in the PostgreSQL URL must be a whole number of connections")
     given.setdefault("application_name", given.pop("fallback_application_name", "quorate"))
     if len(hosts) > 1:
         given["target_session_attrs"] = "read-write"
@@ -159,7 +163,9 @@ def read_url(text: str) -> PostgresUrl:
                 f"server, write options=-c{name}=VALUE"
             )
     timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
-    url = PostgresUrl(hosts, parts.may_split_password, schemas, pooled, system_roots, timeout_s, given)
+    url = PostgresUrl(
+        hosts, parts.may_split_password, schemas, pooled, system_roots, timeout_s, given, int(limit) or None
+    )
     for name in ignored:
         log.warning(
             "a parameter %s of the PostgreSQL URL is ignored, because another part overrides it. The URL leads to %s. "

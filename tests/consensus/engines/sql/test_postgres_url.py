@@ -91,6 +91,8 @@ def test_a_url_leads_where_asyncpg_would_go(rest, where, ignored, caplog):
         "shema=secret",
         "sslmode=secret",
         "connect_timeout=secret",
+        "connection_limit=secret",
+        "connection_limit=-1",
         "port=70000",
         "port=1,2",
         "target_session_attrs=standby",
@@ -118,3 +120,12 @@ def test_a_password_that_is_not_encoded_is_never_shown(before, after):
 @given(st.text("/?@#:%[]&=+ 20é\n", min_size=1))
 def test_an_encoded_password_arrives(password):
     assert read_url(f"postgresql://ann:{quote(password, safe='')}@db/app").parameters["password"] == password
+
+
+@pytest.mark.parametrize(
+    ("query", "limit"), [("", None), ("connection_limit=0", None), ("connection_limit=12", 12)]
+)
+def test_the_limit_of_connections_is_read_and_not_sent(query, limit):
+    url = read_url(f"{BASE}?{query}")
+    assert url.connection_limit == limit
+    assert "connection_limit" not in url.dsn
