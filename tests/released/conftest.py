@@ -20,3 +20,8 @@ def first(tmp_path):
 @pytest.fixture
 def second(tmp_path):
     return unpacked("9c7a5bea", tmp_path / "second")
+
+
+@pytest.fixture
+def third(tmp_path):
+    return unpacked("fd751cf4", tmp_path / "third")

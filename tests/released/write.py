@@ -49,6 +49,8 @@ def write_here():
         facts = simulate(with_every_record, limit_s=None)
         asyncio.run(on_a_real_node("voters", "voters"))
         asyncio.run(on_a_real_node("sqlite", f"sqlite://{OUT}/sqlite/states.db"))
+        if hasattr(quorate, "Pool"):
+            facts |= of_the_shop()
     else:
         facts = simulate(of_the_first_release)
         simulate(without_snapshots)
@@ -203,6 +205,28 @@ async def on_a_real_node(folder, states):
             if floor is not None and int(floor.value) >= written:
                 break
             await asyncio.sleep(0.1)
+
+
+def of_the_shop():
+    """A folder for each set-up of `shop.py`. PostgreSQL's has a dump."""
+    from tests import servers
+
+    from .shop import BACKEND, SETUPS, fill, shop
+
+    async def write(setup):
+        async with shop(setup, OUT / "shop", server) as node:
+            return await fill(node) | {"runner": BACKEND.started[0]}
+
+    facts = {}
+    with servers.folder() as sockets, servers.postgres(sockets) as server:
+        for setup in SETUPS:
+            (folder := OUT / "shop" / setup).mkdir(parents=True)
+            facts[setup] = asyncio.run(write(setup))
+            if setup.startswith("postgresql"):
+                dump = [servers.program("pg_dump"), "--no-owner", "--inserts", "--schema", setup, server]
+                lines = subprocess.check_output(dump, text=True).splitlines(keepends=True)
+                (folder / "dump.sql").write_text("".join(one for one in lines if one[0] != "\\"))
+    return facts
 
 
 if __name__ == "__main__":
