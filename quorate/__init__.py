@@ -199,7 +199,7 @@ if TYPE_CHECKING:
     from .presets import Preset
     from .topology import NodeInfo, Topology
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "EVENT_TIMEOUT",
