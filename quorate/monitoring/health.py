@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.consensus import RaftStore, Store, Timing
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.registry import Singletons, StateStore
 from quorate.registry.states.voters import VoterStates
 
@@ -12,7 +13,8 @@ from quorate.registry.states.voters import VoterStates
 class Health:
     """The health of a node. `why` says what is wrong, and is empty if the node is ready. See `docs/monitoring.md`.
 
-    If a node is not `live`, restart its process. That never depends on other nodes.
+    If a node is not `live`, restart its process. That never depends on other nodes, or on a database that is merely away.
+    The node has failed, or its database keeps refusing its password, or its SQLite file is gone.
 
     It is `ready` while it has a session, its copy of the store is current, and it is not draining, whichever node
     leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
@@ -35,6 +37,8 @@ def health_of(
     """Judge a node by its parts. `store` is None until it is open, and `singletons` until the whole node is."""
     if failure is not None:
         return Health(live=False, ready=False, why=str(failure))
+    if isinstance(store, SqlStore) and (why := store.why_restart()):
+        return Health(live=False, ready=False, why=why)
     if store is None or store.status().role == "stopped":
         why = "the node is not open"
     elif not store.session.valid():

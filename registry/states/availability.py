@@ -1,4 +1,4 @@
-"""Whether a node can use its database of states, for its readiness.
+"""Whether a node can use its database of states, for its health.
 
 Only probes and refusals of the whole node decide, because the failure of one owner may be its own, such as a locked row.
 The first probe, and each after any failure, also writes. Otherwise a node only reads one record in `IDLE_S`.
@@ -9,6 +9,7 @@ import logging
 from contextlib import suppress
 
 from quorate.consensus import StoreError
+from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import Clock, sleep, timeout
 from quorate.core.values.passwords import without_quoted_passwords
 from quorate.registry.errors import StateUnavailable
@@ -34,6 +35,7 @@ class Availability:
         self._probed = asyncio.Event()  # the first probe has ended
         self._failures_left = 1  # a database that has never worked gets no patience
         self._why = ""
+        self.why_restart = ""  # the problem of the last probe, if only a restart can cure it
 
     def why_not(self) -> str:
         """Why the database cannot be used, or ""."""
@@ -67,6 +69,8 @@ class Availability:
         try:
             async with timeout(self._clock, ASK_S):
                 await self._tenancy.probe(write=write)
+        except DatabaseProblem as problem:
+            self._failed(f"{self._name} cannot be used: {problem}", needs_restart=problem.needs_restart)
         except StoreError:  # the coordination store's trouble says nothing of the database
             self.doubt()
         except StateUnavailable as error:
@@ -79,9 +83,10 @@ class Availability:
         else:
             if self._why:
                 log.info("%s can be used again", self._name)
-            self._failures_left, self._why = FAILURES, ""
+            self._failures_left, self._why, self.why_restart = FAILURES, "", ""
 
-    def _failed(self, why: str) -> None:
+    def _failed(self, why: str, *, needs_restart: bool = False) -> None:
+        self.why_restart = why if needs_restart else ""
         self.doubt()
         self._failures_left -= 1
         if self._failures_left == 0:

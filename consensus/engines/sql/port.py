@@ -9,7 +9,7 @@ An *era* is the time in which one server keeps the log. It is *current* while th
 one that began it. A restart, a promotion and a restore each make another server. See `eras.py`.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from quorate.consensus.errors import StoreError
@@ -20,19 +20,34 @@ COPY_MARK = b"copy\0\0"  # begins the id of a cluster that is a copy. It is comp
 READ_ROWS = 500  # of one read, at most
 READ_BYTES = 1 << 20  # a read ends with the row that reaches this size
 TRIM_ROWS = 1000  # of the log, that one call deletes
+REFUSED_S = 30.0  # for which a fixed password is refused, before the node needs a restart
+
+Password = Callable[[], str | Awaitable[str]]
+"""Returns the password for one login."""
 
 
 class DatabaseProblem(StoreError):
     """A statement failed. The text names the cause, and the cure if there is one, but never a password.
 
     `in_doubt`: it may have had its effect, or may still have it. `lasting`: waiting does not help, as with a wrong password,
-    a missing permission or a newer format.
+    a missing permission or a newer format. `needs_restart`: this process cannot recover, but a new one may, so the node is not
+    live while it has the problem. `crowded`: the server has no connection to spare, so callers should wait.
     """
 
-    def __init__(self, text: str, *, in_doubt: bool = False, lasting: bool = False) -> None:
+    def __init__(
+        self,
+        text: str,
+        *,
+        in_doubt: bool = False,
+        lasting: bool = False,
+        needs_restart: bool = False,
+        crowded: bool = False,
+    ) -> None:
         super().__init__(text)
         self.in_doubt = in_doubt
         self.lasting = lasting
+        self.needs_restart = needs_restart
+        self.crowded = crowded
 
 
 class Identity(NamedTuple):
@@ -75,6 +90,16 @@ class View(NamedTuple):
     rows: Sequence[Row]  # the first ones above `after`
     beats: Mapping[int, int]  # of the sessions that were asked for, and have signed
     dead: Collection[int] = ()  # those of them whose process has ended, as the operating system says
+
+
+@runtime_checkable
+class KnowsReaders(Protocol):
+    """A `LogDatabase` that can tell whether others can read the cookie."""
+
+    @property
+    def cookie_exposure(self) -> str:
+        """After `open`: who else can read it, and the cure, as sentences for the log; or ""."""
+        ...
 
 
 @runtime_checkable

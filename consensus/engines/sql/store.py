@@ -37,7 +37,7 @@ from . import snapshots
 from .follower import Follower
 from .limits import BULK_S, within
 from .log_copy import LogCopy
-from .port import DatabaseProblem, Identity, LogDatabase
+from .port import DatabaseProblem, Identity, KnowsReaders, LogDatabase
 
 log = logging.getLogger("quorate.consensus")
 
@@ -112,6 +112,19 @@ class SqlStore(StoreClient):
     def problem(self) -> DatabaseProblem | None:
         """What is wrong with the database now."""
         return self._problems.get("read") or self._problems.get("append") or self._problems.get("sign")
+
+    def why_restart(self) -> str:
+        """The present problem that only a restart can cure, or ""."""
+        return next((self._described(one) for one in self._problems.values() if one.needs_restart), "")
+
+    def warn_of_exposed_cookie(self) -> None:
+        """For a node that has joined, and uses the database's cookie."""
+        if isinstance(self.database, KnowsReaders) and (exposure := self.database.cookie_exposure):
+            log.warning(
+                "the cookie in %s gives full access to all nodes, but %s. Or give the nodes a cookie of your own, in QUORATE_COOKIE",
+                self.database.where,
+                exposure,
+            )
 
     # The Store port
 
