@@ -4,6 +4,7 @@
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
+    mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
@@ -43,6 +44,7 @@ NAMES = b"n/"
 RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"
+WORKING = b"mw/"
 RUNNERS = b"pr/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"
