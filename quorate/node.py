@@ -666,6 +666,8 @@ class Node(ProcessNode):
         if self._settings.cookie is None:
             self._cookie = keys_of(identity.cookie)
             links.set_cookie(self._cookie)
+            if isinstance(self._store, SqlStore) and self._settings.topology.listens:
+                self._store.warn_of_exposed_cookie()
 
     def _follow_store(self, store: AnyStore, links: Links) -> None:
         """Start the parts that react to the store's members, session and failure."""

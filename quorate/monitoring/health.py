@@ -39,6 +39,8 @@ def health_of(
         return Health(live=False, ready=False, why=str(failure))
     if isinstance(store, SqlStore) and (why := store.why_restart()):
         return Health(live=False, ready=False, why=why)
+    if singletons is not None and (why := singletons.why_restart()):
+        return Health(live=False, ready=False, why=why)
     if store is None or store.status().role == "stopped":
         why = "the node is not open"
     elif not store.session.valid():

@@ -350,6 +350,11 @@ class Singletons:
         availability = self._parts.host.site.stores.availability
         return "" if availability is None else availability.why_not()
 
+    def why_restart(self) -> str:
+        """The problem with the database of the states that only a restart can cure, or ""."""
+        availability = self._parts.host.site.stores.availability
+        return "" if availability is None else availability.why_restart
+
     @property
     def draining(self) -> bool:
         """Whether this node gets no singletons, and moves those that run here to other nodes.

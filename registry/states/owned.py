@@ -38,6 +38,7 @@ from quorate.consensus import (
     present,
     unchanged,
 )
+from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
@@ -587,6 +588,8 @@ class Owned:
             except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
                 reachable("states: a read or a write has failed, and is repeated")
                 self._error, outcome = error, "unknown"
+                if isinstance(error, DatabaseProblem) and error.crowded:
+                    until = max(until, clock.monotonic() + LOAD_S)
                 self._stores.report(self.name, error)
             else:
                 self._error = None
