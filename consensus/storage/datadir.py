@@ -18,6 +18,7 @@ two runs of a node share one. A directory that has held promises is never taken 
 Format 1 knew voters by their names alone, and had no id of the cluster. So each node derives the ids of all directories,
 and that of the cluster, from the list of voters, which was the same on all of them. Until the log is converted too
 (`engines/raft/format_1.py`), the identity has the format `CONVERTING`, which all earlier versions refuse as a newer one.
+The same holds for `SEALED`, whose record has a seal (`consensus/seal.py`) and the unchanged bytes of the identity.
 """
 
 import hashlib
@@ -28,6 +29,7 @@ from dataclasses import dataclass, replace
 from crc32c import crc32c
 
 from quorate.consensus.errors import DataDirInUse, LogCorrupt, NewerFormat, WrongDataDir
+from quorate.consensus.seal import refusal
 from quorate.core import DataDirError, DecodeError, DirectoryLock, Disk, pack
 
 from . import segments, snapshots
@@ -40,6 +42,7 @@ MOVING = "moving"
 LABEL = "label"
 FORMAT = 3
 CONVERTING = 128 + FORMAT
+SEALED = 255
 DIR_ID_BYTES = 16
 
 _MAGIC = b"quorid\n"
@@ -181,16 +184,7 @@ async def open_data_dir(
     written to the empty directory, which cannot be opened again before `DataDir.filled`. Raises `DataDirInUse`, `WrongDataDir`,
     `NewerFormat`, `LogCorrupt`, and `DataDirError` if the operating system reports an error.
     """
-    try:
-        disk.make_dir()
-        lock = disk.lock()
-    except BlockingIOError as error:
-        raise DataDirInUse(
-            f"{disk.describe()} is in use ({error.strerror}). Stop that process, or give this node its own data "
-            f"directory"
-        ) from error
-    except OSError as error:
-        raise refused(disk, error) from error
+    lock = _locked(disk)
     try:
         require_complete(disk)
         if to_fill:
@@ -206,6 +200,50 @@ async def open_data_dir(
         lock.release()
         raise
     return DataDir(disk, lock, identity)
+
+
+def _locked(disk: Disk) -> DirectoryLock:
+    try:
+        disk.make_dir()
+        return disk.lock()
+    except BlockingIOError as error:
+        raise DataDirInUse(
+            f"{disk.describe()} is in use ({error.strerror}). Stop that process, or give this node its own data "
+            f"directory"
+        ) from error
+    except OSError as error:
+        raise refused(disk, error) from error
+
+
+def read_identity(disk: Disk) -> tuple[bytes, str]:
+    """The encoded identity, and the directory's seal or "". Raises `OSError`."""
+    file = disk.open(IDENTITY)
+    try:
+        data = file.read(0, file.size())
+    finally:
+        file.close()
+    if data == _framed(SEALED, data[12:]):
+        seal, _, identity = data[12:].partition(b"\0")
+        return identity, seal.decode(errors="replace")
+    return data, ""
+
+
+async def set_seal(disk: Disk, seal: str) -> str:
+    """Seal the directory of a stopped node, or release it with "". Returns the former seal. Raises `DataDirError`s."""
+    if not disk.exists(IDENTITY):
+        raise WrongDataDir(f"{disk.describe()} is not the data directory of a node")
+    lock = _locked(disk)
+    try:
+        identity, before = read_identity(disk)
+        if seal != before:
+            await replace_file(
+                disk, IDENTITY, _framed(SEALED, seal.encode() + b"\0" + identity) if seal else identity
+            )
+    except OSError as error:
+        raise refused(disk, error) from error
+    finally:
+        lock.release()
+    return before
 
 
 def require_complete(disk: Disk) -> None:
@@ -244,11 +282,9 @@ async def _next_identity(
                 path=where,
             )
         return Identity(node, token(DIR_ID_BYTES), 1, False, now_ms)
-    file = disk.open(IDENTITY)
-    try:
-        data = file.read(0, file.size())
-    finally:
-        file.close()
+    data, seal = read_identity(disk)
+    if seal:
+        raise WrongDataDir(refusal(disk.describe(), seal))
     found = decode_identity(data, where)
     if found.node != node and moved.get(found.node) != node:
         if not found.log_begun and _is_empty(disk):  # that node could not listen, for example
@@ -292,7 +328,11 @@ def encode_identity(identity: Identity) -> bytes:
             *([] if old is None else [old.dir_id, old.voters]),
         ]
     )
-    head = _MAGIC + (FORMAT if old is None else CONVERTING).to_bytes(1, "little")
+    return _framed(FORMAT if old is None else CONVERTING, body)
+
+
+def _framed(version: int, body: bytes) -> bytes:
+    head = _MAGIC + version.to_bytes(1, "little")
     return head + crc32c(body, crc32c(head)).to_bytes(4, "little") + body
 
 

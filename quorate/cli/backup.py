@@ -49,6 +49,8 @@ def backup(
     ] = None,
 ) -> None:
     """Write the whole store to a file: quorate backup --out FILE."""
+    from quorate.consensus.engines.raft.backup import read_backup  # slow to import
+
     file = None if out is None or str(out) == "-" else _file_to_replace(out)
     if file is None and sys.stdout.isatty():
         raise typer.BadParameter("a backup is not text: write it to a file, with --out FILE")
@@ -57,13 +59,33 @@ def backup(
         parts = [run_command(_backup_of(database))]
     else:
         parts = connect.backup_parts(at, access=access)
+    data = b"".join(parts)
     if file is None:
-        sys.stdout.buffer.writelines(parts)
-        return
-    try:
-        replace_private_file(file, b"".join(parts))
-    except OSError as error:
-        raise CommandFailed(f"cannot write the backup to {out}: {error.strerror or error}") from error
+        sys.stdout.buffer.write(data)
+    else:
+        try:
+            replace_private_file(file, data)
+        except OSError as error:
+            raise CommandFailed(f"cannot write the backup to {out}: {error.strerror or error}") from error
+    warn_of_states_elsewhere(
+        run_command(read_backup(data, "the backup")), "backup", "Back that database up too"
+    )
+
+
+def warn_of_states_elsewhere(contents: "Contents", what: str, advice: str) -> None:
+    """Say so if the cluster keeps states in the database of its setting `states`."""
+    from quorate.registry.records.keys import STORED  # slow to import
+    from quorate.registry.states.coordination import CoordinationStates
+    from quorate.registry.states.records import Stored
+    from quorate.registry.states.voters import VoterStates
+
+    used = {Stored.decode(item).store for item in contents.machine.range(STORED)}
+    if databases := used - {"", CoordinationStates.name, VoterStates.name}:
+        output.say(
+            f"quorate: this {what} lacks the states of Durable classes, which are in the state store "
+            f"({', '.join(sorted(databases))}). {advice}",
+            err=True,
+        )
 
 
 def _file_to_replace(out: Path) -> Path:

@@ -1,6 +1,8 @@
 """The places between which `quorate store copy` copies: files, etcd, and databases."""
 
-from dataclasses import dataclass
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
 from typing import Protocol
@@ -13,12 +15,22 @@ from quorate.consensus.engines.raft.backup import Contents, contents_of, later_r
 from quorate.consensus.engines.sql import copying as sql
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import LogDatabase
-from quorate.core import ConfigError, NodeName
+from quorate.consensus.storage.datadir import set_seal
+from quorate.core import ConfigError, NodeName, QuorateError
 from quorate.core.runtime.real import RealClock, RealEntropy
+from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.passwords import without_password
 from quorate.registry.states import journal
 
-from .backup import KEEP, check_states, found_with_states, how_to_start, read_contents
+from .backup import (
+    KEEP,
+    check_states,
+    found_with_states,
+    how_to_start,
+    read_contents,
+    warn_of_states_elsewhere,
+)
+from .failures import CommandFailed
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +45,14 @@ class Original:
 class Source(Protocol):
     async def read(self) -> Original:
         """Read the store, and change nothing. Raises an error if there is none, or if nodes use it."""
+        ...
+
+    async def seal(self, why: str) -> None:
+        """Make the store refuse nodes, after `read`."""
+        ...
+
+    async def release(self) -> bool:
+        """Remove the seal. Returns whether there was one."""
         ...
 
 
@@ -51,7 +71,52 @@ class Target(Protocol):
 async def copy_store(source: Source, target: Target, *, force: bool) -> dict[str, object]:
     original = await source.read()
     check_states(original.contents, force=force, of_backup=original.is_backup)
-    return await target.write(original)
+    found, contents = await target.write(original), original.contents
+    warn_of_states_elsewhere(
+        contents, "copy", "Keep `states` as it is, and run `quorate accept-states` if the nodes ask for it"
+    )
+    if contents.seal:
+        _warn(f"the source is sealed, because {contents.seal}. This copy lacks what was written there")
+    elif not original.is_backup:
+        await _seal_copied(source, contents, target.where)
+    return found
+
+
+async def _seal_copied(source: Source, copied: Contents, where: str) -> None:
+    try:
+        await source.seal(f"it was copied to {where}")
+    except QuorateError as error:
+        _warn(
+            f"the source may still accept nodes: {error}. Start none on it, and run `quorate store seal` on it when you can"
+        )
+    try:
+        is_unchanged = _lasting((await source.read()).contents) == _lasting(copied)
+    except QuorateError as error:
+        raise CommandFailed(
+            f"{where} was written, but a node may have used the source during the copy: {error}. Copy it to an empty store again"
+        ) from error
+    if not is_unchanged:
+        raise CommandFailed(
+            f"a node has used the source during the copy, so {where} lacks its writes. Do not use it. Stop all nodes, and copy "
+            "the source to an empty store again"
+        )
+    if others := [voter for voter in copied.voters if voter != copied.node]:
+        _warn(
+            f"the directories of the other voters still accept nodes. Run `quorate store seal DIR` for {', '.join(others)}"
+        )
+
+
+async def seal_store(source: Source) -> None:
+    if not (await source.read()).contents.seal:
+        await source.seal("it was given up for a copy with `quorate store seal`")
+
+
+def _lasting(contents: Contents) -> dict[bytes, bytes]:
+    return {item.key: item.value for item in contents.machine.range(b"") if not item.session}
+
+
+def _warn(text: str) -> None:
+    typer.echo(f"quorate: {text}", err=True)
 
 
 def source_at(text: str) -> Source:
@@ -74,7 +139,7 @@ def _server_at(text: str) -> "_Etcd | _Database | None":
     if (etcd := etcd_at(text)) is not None:
         return _Etcd(etcd, without_password(text))
     if (database := database_at(text)) is not None:
-        return _Database(database)
+        return _Database(text, database.where)
     if "://" in text:
         raise ConfigError(
             f"{without_password(text)} is neither a directory nor an address such as postgresql://db/app, "
@@ -93,6 +158,24 @@ class _Files:
     async def read(self) -> Original:
         contents = await read_contents(self._path, self._is_directory)
         return Original(contents, self._path, is_backup=not self._is_directory)
+
+    async def seal(self, why: str) -> None:
+        await self._set_seal(why)
+
+    async def release(self) -> bool:
+        if was_sealed := bool(await self._set_seal("")):
+            _warn(
+                "this directory's fences are below those of its copy. If nodes have used the copy, copy that back instead"
+            )
+        return was_sealed
+
+    async def _set_seal(self, seal: str) -> str:
+        if not self._is_directory:
+            raise ConfigError(
+                f"{without_password(str(self._path))} is not a data directory. For a file of SQLite, write sqlite://PATH"
+            )
+        with closing(RealDisk(self._path)) as disk:
+            return await set_seal(disk, seal)
 
 
 class _NewDirectory:
@@ -115,8 +198,16 @@ class _Etcd:
         self._address = address
 
     async def read(self) -> Original:
-        found = await _etcd().read_keys(self._address, RealClock())
-        return Original(await contents_of(found, found.revision))
+        found, seal = await _etcd().read_keys(self._address, RealClock())
+        return Original(replace(await contents_of(found, found.revision), seal=seal))
+
+    async def seal(self, why: str) -> None:
+        await _etcd().raise_fences(self._address, RealClock(), _later, why)
+
+    async def release(self) -> bool:
+        if was_sealed := bool((await self.read()).contents.seal):
+            await self.seal("")
+        return was_sealed
 
     async def write(self, original: Original) -> dict[str, object]:
         machine = original.contents.machine
@@ -128,32 +219,43 @@ class _Etcd:
 
 
 class _Database:
-    how_to_start = (
-        "Start the nodes with this --store. Keep the old store until they work, but start no node on it"
-    )
+    how_to_start = "Start the nodes with this --store. Keep the old store until they work"
 
-    def __init__(self, database: LogDatabase) -> None:
-        self.where = database.where
-        self._database = database
+    def __init__(self, url: str, where: str) -> None:
+        self.where = where
+        self._url = url
 
     async def read(self) -> Original:
-        try:
-            machine = await sql.read_stopped(self._database, RealClock())
-        finally:
-            await self._database.close()
+        async with self._opened() as database:
+            machine, seal = await sql.read_stopped(database, RealClock())
         lasting = [item for item in machine.range(b"") if not item.session]
-        return Original(await contents_of(lasting, machine.revision))
+        return Original(replace(await contents_of(lasting, machine.revision), seal=seal))
+
+    async def seal(self, why: str) -> None:
+        async with self._opened() as database:
+            await sql.seal(database, RealClock(), why)
+
+    async def release(self) -> bool:
+        async with self._opened() as database:
+            return await sql.release(database, RealClock(), RealEntropy())
 
     async def write(self, original: Original) -> dict[str, object]:
         machine = original.contents.machine
-        try:
+        async with self._opened() as database:
             count = await sql.write_keys(
-                self._database, RealClock(), RealEntropy(), machine.range(b""), _later(machine.revision)
+                database, RealClock(), RealEntropy(), machine.range(b""), _later(machine.revision)
             )
-        finally:
-            await self._database.close()
         _warn_of_states_on_voters(original.contents)
         return {"store": self.where, "keys": count}
+
+    @asynccontextmanager
+    async def _opened(self) -> AsyncIterator[LogDatabase]:
+        database = database_at(self._url)
+        assert database is not None
+        try:
+            yield database
+        finally:
+            await database.close()
 
 
 def _later(revision: int) -> int:
@@ -162,10 +264,9 @@ def _later(revision: int) -> int:
 
 def _warn_of_states_on_voters(contents: Contents) -> None:
     if journal.floor_in(contents.machine.get(journal.FLOOR)):
-        typer.echo(
-            "quorate: the states of --states voters were NOT copied, so their Durable classes will not start. They remain in "
-            "the old data directories",
-            err=True,
+        _warn(
+            "the states of --states voters were NOT copied, so their Durable classes will not start. They remain in "
+            "the old data directories"
         )
 
 

@@ -4,19 +4,30 @@ from typing import Annotated
 
 import typer
 
+from quorate.core.values.passwords import without_password
 from quorate.loop import run_command
 
 from . import output
 from .options import Json
 
 store_app = typer.Typer(
-    name="store", help="Copy a store, or repair one in etcd. Stop all nodes first.", no_args_is_help=True
+    name="store",
+    help="Copy, seal or release a store, or repair one in etcd. Stop all nodes first.",
+    no_args_is_help=True,
 )
+
+Place = Annotated[
+    str,
+    typer.Argument(
+        help="A data directory, postgresql://..., sqlite://PATH, or etcd://HOST:PORT,.../NAME.",
+        metavar="STORE",
+    ),
+]
 
 
 @store_app.callback()
 def store() -> None:
-    """Copy a store, or repair one in etcd. Stop all nodes first."""
+    """Copy, seal or release a store, or repair one in etcd. Stop all nodes first."""
 
 
 @store_app.command()
@@ -44,6 +55,7 @@ def copy(
     """Copy all keys to a new store, whose fences are higher. Stop all nodes first, together, and do not kill them.
 
     Such nodes have saved the states of their singletons. Names are registered again when their processes start.
+    Afterwards, FROM refuses nodes until `quorate store release`.
     """
     from .places import copy_store, source_at, target_at  # slow to import
 
@@ -53,6 +65,34 @@ def copy(
         output.print_json(found)
     else:
         output.say(f"{new.where} has {found['keys']:,} keys. {new.how_to_start}")
+
+
+@store_app.command()
+def seal(place: Place, json: Json = False) -> None:
+    """Make a stopped store refuse nodes. `copy` seals its source; use this for the directories of the other voters."""
+    from .places import seal_store, source_at  # slow to import
+
+    run_command(seal_store(source_at(place)))
+    if json:
+        output.print_json({"store": without_password(place), "sealed": True})
+    else:
+        output.say(f"{without_password(place)} refuses nodes until `quorate store release`")
+
+
+@store_app.command()
+def release(place: Place, json: Json = False) -> None:
+    """Let the source of a copy accept nodes again. It lacks all that was written to the copy."""
+    from .places import source_at  # slow to import
+
+    released, where = run_command(source_at(place).release()), without_password(place)
+    if json:
+        output.print_json({"store": where, "released": released})
+    elif released:
+        output.say(
+            f"{where} accepts nodes again. It lacks what was written to its copy, and is another cluster than the copy"
+        )
+    else:
+        output.say(f"{where} was not sealed, so nothing was changed")
 
 
 @store_app.command()

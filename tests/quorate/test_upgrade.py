@@ -15,8 +15,8 @@ from quorate.core import RealEntropy, RealNetwork
 from tests.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
-SPEAKS = "9c7a5bea"
-"""The last release, whose protocol the present code must speak."""
+SPEAKS = SECOND, LAST = "9c7a5bea", "fd751cf4"
+"""The releases whose protocol the present code must speak."""
 
 PROGRAM = """
 import asyncio, contextlib, sys
@@ -123,16 +123,19 @@ class Running:
             pass
 
 
-@pytest.fixture
-def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The code of the version before."""
-    archive = subprocess.run(["git", "archive", SPEAKS], cwd=ROOT, capture_output=True, check=False)
+def source_of(commit: str, folder: Path) -> Path:
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this clone has no history back to {SPEAKS}: `git fetch --unshallow`")
-    source = tmp_path_factory.mktemp("before")
+        pytest.skip(f"this clone has no history back to {commit}: `git fetch --unshallow`")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(source, filter="fully_trusted")
-    return source
+        files.extractall(folder, filter="fully_trusted")
+    return folder
+
+
+@pytest.fixture(params=SPEAKS)
+def before(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The code of an earlier version."""
+    return source_of(request.param, tmp_path_factory.mktemp("before"))
 
 
 @pytest.fixture

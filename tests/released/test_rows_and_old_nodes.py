@@ -81,6 +81,7 @@ def nodes(tmp_path, workers):
         yield start
 
 
+@pytest.mark.parametrize("before", [test_upgrade.SECOND], indirect=True)
 def test_a_single_node_goes_back_after_an_old_member_has_joined(before, tmp_path):
     with nodes(tmp_path, workers="a") as start:
         new = start("a", ROOT)

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from quorate import cli
 from quorate.cli.failures import DONE
 from tests import servers
 from tests.support import run
@@ -75,3 +76,14 @@ def test_each_store_has_every_kind_of_record_also_after_a_write(third, setup, se
                     assert written["runner"].startswith(group)
 
     run(main())
+
+
+@pytest.mark.parametrize("setup", ["sqlite", "sqlite_states"])
+def test_a_backup_and_a_copy_say_whether_they_lack_states(third, setup, tmp_path, capsys):
+    file = str(tmp_path / "backup")
+    for command in (
+        ["backup", "--store", f"sqlite://{third}/shop/{setup}/store.db", "--out", file],
+        ["store", "copy", file, f"sqlite://{tmp_path}/new.db"],
+    ):
+        assert cli.main(command) == DONE
+        assert ("in the state store (sqlite)" in capsys.readouterr().err) == (setup == "sqlite_states")

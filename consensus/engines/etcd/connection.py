@@ -16,7 +16,15 @@ from weakref import WeakSet
 import grpc
 from aetcd import rpc
 
-from quorate.consensus.errors import NoQuorum, OutcomeUnknown, Overloaded, SessionLost, StoreError, cause_of
+from quorate.consensus.errors import (
+    NoQuorum,
+    OutcomeUnknown,
+    Overloaded,
+    SessionLost,
+    StoreError,
+    cause_of,
+)
+from quorate.consensus.seal import Sealed
 from quorate.core import Clock, ConfigError, TooLarge, sleep, timeout
 
 from .address import EtcdAddress
@@ -67,8 +75,9 @@ ORIGIN: Final = b"cluster/origin"
 
 Fences are revisions, and must never fall, but those of etcd cannot be raised. So the revisions of the port are those of etcd
 plus this one. It is negative until all keys are copied. After etcd was restored from a backup, `quorate store raise-fences`
-raises it.
+raises it. In a sealed store, `SEAL` and the seal follow the number.
 """
+SEAL: Final = b" sealed: "
 
 
 class Compacted(StoreError):
@@ -78,7 +87,15 @@ class Compacted(StoreError):
 class Connection:
     """One node's requests to etcd. A reply is late after `attempt_s`. Requests begin with member number `first`."""
 
-    def __init__(self, address: EtcdAddress, clock: Clock, attempt_s: float, first: int = 0) -> None:
+    def __init__(
+        self,
+        address: EtcdAddress,
+        clock: Clock,
+        attempt_s: float,
+        first: int = 0,
+        *,
+        for_command: bool = False,
+    ) -> None:
         self._address = address
         self._clock = clock
         self._attempt_s = attempt_s
@@ -97,6 +114,8 @@ class Connection:
         self._reported: set[str] = set()
         self._attempts: WeakSet[asyncio.Task[Any]] = WeakSet()
         self._stream_ends: WeakSet[asyncio.Task[Any]] = WeakSet()
+        self._for_command = for_command  # which may use a sealed store
+        self.seal = ""  # known as soon as there was a reply
         self.problem = ""  # the last one, for messages
         self.lost_changes = ""  # how it was noticed that etcd has gone back to an older state
         self.term = 0  # the highest term of etcd that was seen in a reply
@@ -257,7 +276,10 @@ class Connection:
             found = await self._sent_as_user(
                 lambda channel: rpc.KVStub(channel).Range, rpc.RangeRequest(key=key), timeout_s
             )
-            origin = self.read_origin(found.kvs[0].value) if found.kvs else 0
+            number, _, seal = (found.kvs[0].value if found.kvs else b"0").partition(SEAL)
+            origin, self.seal = self.read_origin(number), seal.decode(errors="replace")
+            if self.seal and not self._for_command:
+                raise Sealed(self.seal)
             if origin < 0:
                 raise StoreError(
                     f"the copy to {self._address.prefix.decode()} in etcd was interrupted: remove its keys with "

@@ -15,7 +15,7 @@ from quorate.consensus.store import NO_SESSION, KeyRange, KeyValue
 from quorate.core import Clock, ConfigError, sleep
 
 from .address import KEYS, RECORDS, EtcdAddress
-from .connection import ORIGIN, Connection
+from .connection import ORIGIN, SEAL, Connection
 from .mirror import LIST_S, Mirror
 from .sessions import infos_of, sign_key
 from .transactions import put, unchanged, unchanged_below
@@ -26,14 +26,14 @@ BATCH_KEYS: Final = 100  # etcd allows 128 operations in a transaction
 BATCH_BYTES: Final = 1_000_000  # and 1.5 MB in a request
 
 
-async def read_keys(address: EtcdAddress, clock: Clock) -> KeyRange:
-    """Raises `ConfigError` if there are none, or if nodes are running, and `StoreError`s."""
-    async with _connected(address, clock) as (_, mirror):
+async def read_keys(address: EtcdAddress, clock: Clock) -> tuple[KeyRange, str]:
+    """The keys, and the seal or "". Raises `ConfigError` if there are no keys, or if nodes are running, and `StoreError`s."""
+    async with _connected(address, clock) as (connection, mirror):
         await _require_stopped(mirror, clock)
         found = await mirror.range(KEYS, clock.monotonic() + LIST_S)
     if not found:
         raise ConfigError(f"etcd has no keys of a cluster that begin with {address.prefix.decode()}")
-    return KeyRange([item for item in found if item.session == NO_SESSION], found.revision)
+    return KeyRange([item for item in found if item.session == NO_SESSION], found.revision), connection.seal
 
 
 async def write_keys(address: EtcdAddress, clock: Clock, items: Sequence[KeyValue], revision: int) -> int:
@@ -70,10 +70,12 @@ async def write_keys(address: EtcdAddress, clock: Clock, items: Sequence[KeyValu
     return len(copied)
 
 
-async def raise_fences(address: EtcdAddress, clock: Clock, later: Callable[[int], int]) -> tuple[int, int]:
+async def raise_fences(
+    address: EtcdAddress, clock: Clock, later: Callable[[int], int], seal: str | None = None
+) -> tuple[int, int]:
     """Make all later revisions higher than `later(present revision)`. Returns the number of keys, and that revision.
 
-    Raises `ConfigError` if nodes are running, and `StoreError`s.
+    `seal` replaces the seal, and "" removes it. Raises `ConfigError` if nodes are running, and `StoreError`s.
     """
     async with _connected(address, clock) as (connection, mirror):
         keys = address.prefix + KEYS
@@ -83,7 +85,9 @@ async def raise_fences(address: EtcdAddress, clock: Clock, later: Callable[[int]
         in_etcd = found.header.revision
         revision = later(in_etcd + connection.origin)
         unused = unchanged_below(address.prefix + RECORDS, in_etcd)  # no node has opened a session since then
-        if not await _set_origin(connection, address, clock, b"%d" % (revision - in_etcd), unused):
+        seal = connection.seal if seal is None else seal
+        origin = b"%d%s" % (revision - in_etcd, SEAL + seal.encode() if seal else b"")
+        if not await _set_origin(connection, address, clock, origin, unused):
             raise ConfigError("a node has started meanwhile: stop all nodes, and repeat this")
     return found.count, revision
 
@@ -138,7 +142,7 @@ def _soon(clock: Clock) -> float:
 
 @asynccontextmanager
 async def _connected(address: EtcdAddress, clock: Clock) -> AsyncIterator[tuple[Connection, Mirror]]:
-    connection = Connection(address, clock, ATTEMPT_S)
+    connection = Connection(address, clock, ATTEMPT_S, for_command=True)
     try:
         yield connection, Mirror(connection, clock, address.prefix, ATTEMPT_S, lambda *_: None)
     finally:

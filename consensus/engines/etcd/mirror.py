@@ -12,12 +12,13 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import grpc
 from aetcd import rpc
 
 from quorate.consensus.errors import OutcomeUnknown, StoreError
+from quorate.consensus.seal import Sealed
 from quorate.consensus.state.keyspace import KeySpace, successor
 from quorate.consensus.store import Event, KeyRange, KeyValue
 from quorate.consensus.watches import differences
@@ -83,8 +84,8 @@ class Mirror:
         finally:
             self._waiting.pop(future, None)
 
-    async def run(self) -> None:
-        """Follow etcd until cancelled."""
+    async def run(self) -> NoReturn:
+        """Follow etcd until cancelled. Raises `Sealed`."""
         listed = False
         while True:
             number = self._connection.number
@@ -95,6 +96,8 @@ class Mirror:
             except (grpc.aio.AioRpcError, TimeoutError) as error:
                 listed = self.revision > 0
                 self._connection.leave(number, error)
+            except Sealed:
+                raise
             except StoreError as error:
                 log.debug("cannot list the keys in etcd yet: %s", error)
             await sleep(self._clock, PAUSE_S)
@@ -210,7 +213,9 @@ class Mirror:
         for event in records:
             written = event.now if RECORDS + event.key == ORIGIN else None
             if written is not None and written.value != b"%d" % self._connection.origin:
-                self._connection.went_back("the fences were raised while this node was running")
+                self._connection.went_back(
+                    "the store was sealed, or the fences were raised while this node was running"
+                )
         self._changed(_applied(self.records, records), ())
         async for some in slices(keys, SLICE):
             events = _applied(self.keys, some)

@@ -22,6 +22,7 @@ from quorate.consensus.errors import (
     StoreError,
     StoreStopped,
 )
+from quorate.consensus.seal import Sealed
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
 from quorate.consensus.state.commands import Request
@@ -321,13 +322,15 @@ class EtcdStore:
         """Keep the copy up to date. If that fails, this node no longer sees what it loses, so it gives everything up."""
         try:
             await self._mirror.run()
+        except Sealed as sealed:
+            self._failure = sealed
         except Exception as error:
             log.exception("%s: the store has stopped", self._name)
             self._failure = StoreStopped(
                 f"this node's store has stopped because of an internal error ({error!r}). Report it, and restart the node"
             )
-            self._keeper.stopped()
-            self._failure_subscribers.tell(self._failure)
+        self._keeper.stopped()
+        self._failure_subscribers.tell(self._failure)
 
     def _changed(self, records: Sequence[Event], keys: Sequence[Event]) -> None:
         ended = [session for event in records if event.now is None and (session := session_of(event.key))]

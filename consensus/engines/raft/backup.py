@@ -30,7 +30,13 @@ from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import SWEEP_KEYS, StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.consensus.storage import RaftStorage, open_data_dir
-from quorate.consensus.storage.datadir import IDENTITY, decode_identity, refused, require_complete
+from quorate.consensus.storage.datadir import (
+    IDENTITY,
+    decode_identity,
+    read_identity,
+    refused,
+    require_complete,
+)
 from quorate.consensus.storage.snapshots import decode_head, encode_head, is_snapshot
 from quorate.consensus.store import KeyValue
 from quorate.core import DataDirError, DirectoryLock, Disk
@@ -57,6 +63,7 @@ class Contents:
     cluster_id: bytes = b""
     replicas: tuple[str, ...] = ()
     is_format_1: bool = False
+    seal: str = ""
 
     @property
     def index(self) -> int:
@@ -124,11 +131,8 @@ async def read_directory(disk: Disk) -> Contents:
     require_complete(disk)
     lock = _lock(disk)
     try:
-        file = disk.open(IDENTITY)
-        try:
-            identity = decode_identity(file.read(0, file.size()), disk.describe(IDENTITY))
-        finally:
-            file.close()
+        data, seal = read_identity(disk)
+        identity = decode_identity(data, disk.describe(IDENTITY))
         recovered = await format_1.read_any(disk, identity)
     except OSError as error:
         raise refused(disk, error) from error
@@ -156,7 +160,7 @@ async def read_directory(disk: Disk) -> Contents:
     voters = tuple(sorted(map(name_of, configuration.voters)))
     replicas = tuple(sorted({*map(name_of, configuration.members)}))
     is_format_1 = identity.format_1 is not None
-    return Contents(machine, term, identity.node, voters, identity.cluster_id, replicas, is_format_1)
+    return Contents(machine, term, identity.node, voters, identity.cluster_id, replicas, is_format_1, seal)
 
 
 def _lock(disk: Disk) -> DirectoryLock | None:

@@ -1,4 +1,4 @@
-"""Reads and writes the whole store in a database, without a session: for `quorate backup` and `quorate store copy`.
+"""Reads and writes the whole store in a database, without a session: for `quorate backup` and `quorate store`.
 
 A copy is founded with `COPY_MARK` in its id, and is complete when its first snapshot is recorded. Until then, nodes refuse
 it, and another copy may take it over. The caller closes the database.
@@ -7,6 +7,7 @@ it, and another copy may take it over. The caller closes the database.
 from collections.abc import Awaitable, Sequence
 from typing import TypeVar
 
+from quorate.consensus.seal import Sealed
 from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot
@@ -18,7 +19,7 @@ from .eras import next_era
 from .limits import BULK_S, within
 from .log_copy import LogCopy
 from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, Identity, LogDatabase, View
-from .rows import damaged
+from .rows import SEAL, batch_of, damaged
 from .store import new_identity
 
 T = TypeVar("T")
@@ -46,14 +47,14 @@ async def identity_of(database: LogDatabase, clock: Clock) -> Identity:
 async def read_state(database: LogDatabase, clock: Clock) -> StoreMachine:
     """The state at one moment after this call began. Nodes may be running. Raises `StoreError`s."""
     await identity_of(database, clock)
-    copy, _ = await _caught_up(database, clock, LogCopy(clock))
+    copy, _, _ = await _caught_up(database, clock, LogCopy(clock))
     return copy.machine
 
 
-async def read_stopped(database: LogDatabase, clock: Clock) -> StoreMachine:
-    """The last state. Raises `ConfigError` if nodes are running, and `StoreError`s."""
+async def read_stopped(database: LogDatabase, clock: Clock) -> tuple[StoreMachine, str]:
+    """The last state, and its seal or "". Raises `ConfigError` if nodes are running, and `StoreError`s."""
     await identity_of(database, clock)
-    copy, view = await _caught_up(database, clock, LogCopy(clock))
+    copy, view, _ = await _caught_up(database, clock, LogCopy(clock))
     first, renewals = copy.machine.sessions(), Renewals()
     # Running nodes cannot sign until they have opened the next era, and the new server may lack their sessions.
     between_eras = not view.current or view.era != copy.era
@@ -63,13 +64,40 @@ async def read_stopped(database: LogDatabase, clock: Clock) -> StoreMachine:
     until = clock.monotonic() + wait_s
     while True:
         late = clock.monotonic() >= until
-        copy, view = await _caught_up(database, clock, copy, first)
+        copy, view, sealed = await _caught_up(database, clock, copy, first)
+        if sealed:
+            return copy.machine, sealed
         sessions = [one for one in copy.machine.sessions() if one.id not in view.dead]
         if running := [*renewals.seen(first, view), *(one.holder for one in sessions if one not in first)]:
             raise ConfigError(f"stop the nodes first: {', '.join(sorted(running))}")
         if late or not (sessions or between_eras):
-            return copy.machine
+            return copy.machine, ""
         await sleep(clock, LOOK_S)
+
+
+async def seal(database: LogDatabase, clock: Clock, text: str) -> None:
+    """Seal a store that `read_stopped` has read, which has waited as a new era demands. Raises `DatabaseProblem`."""
+    await identity_of(database, clock)
+    copy, view, _ = await _caught_up(database, clock, LogCopy(clock))
+    era = await _current_era(database, clock, view, copy.machine.revision)
+    if await _done(database, clock, database.append(era, *batch_of([SEAL + text.encode()]))) is None:
+        raise DatabaseProblem(f"{database.where} has restarted meanwhile, so it was not sealed")
+
+
+async def release(database: LogDatabase, clock: Clock, entropy: Entropy) -> bool:
+    """Remove the seal, and raise the revisions to the clock. Returns whether there was one. Raises `DatabaseProblem`."""
+    await identity_of(database, clock)
+    copy, view, sealed = await _caught_up(database, clock, LogCopy(clock))
+    if not sealed:
+        return False
+    era = await _current_era(database, clock, view, copy.machine.revision)
+    copy.machine.skip_revisions(max(copy.machine.revision, view.clock_us, view.era))
+    if anchor := (await _done(database, clock, database.read(view.last, ()))).anchor:
+        captured = snapshots.Captured(copy.machine.capture(), view.last, *anchor, copy.machine.revision)
+        snapshot = await snapshots.save(database, clock, entropy, captured)
+        if await _done(database, clock, database.set_snapshot(era, snapshot)):
+            return True
+    raise DatabaseProblem(f"{database.where} has restarted or changed meanwhile. Repeat this command")
 
 
 async def write_keys(
@@ -86,9 +114,7 @@ async def write_keys(
         raise ConfigError(
             f"{database.where} has the store of a cluster already, so nothing was copied. Name another file or schema"
         )
-    era = view.era if view.current else next_era(view, revision)
-    if not view.current:  # the server has changed since an interrupted copy
-        await _done(database, clock, database.begin_era(view.era, era))
+    era = await _current_era(database, clock, view, revision)
     copied, revision = (
         [item for item in items if item.session == NO_SESSION],
         max(revision, view.clock_us, era),
@@ -104,10 +130,19 @@ async def write_keys(
     return len(copied)
 
 
+async def _current_era(database: LogDatabase, clock: Clock, view: View, revision: int) -> int:
+    """The era in which to write. It is a new one if the server has changed."""
+    if view.current:
+        return view.era
+    era = next_era(view, revision)
+    await _done(database, clock, database.begin_era(view.era, era))
+    return era
+
+
 async def _caught_up(
     database: LogDatabase, clock: Clock, copy: LogCopy, sessions: Sequence[SessionInfo] = ()
-) -> tuple[LogCopy, View]:
-    """Apply at least the rows that are there now. Returns that state, and the last view."""
+) -> tuple[LogCopy, View, str]:
+    """Apply at least the rows that are there now. Returns that state, the last view, and the seal or ""."""
     end, loaded = None, None
     while True:
         view = await _done(database, clock, database.read(copy.n, sessions))
@@ -117,9 +152,12 @@ async def _caught_up(
             )
         end = view.last if end is None else min(end, view.last)
         if copy.is_continued_by(view):
-            await copy.apply(view.rows)
+            try:
+                await copy.apply(view.rows)
+            except Sealed as found:
+                return copy, view, found.seal
             if copy.n >= end:
-                return copy, view
+                return copy, view, ""
         elif loaded == (view.snapshot, copy.n):
             raise damaged(f"the log does not continue the snapshot at row {copy.n}")
         else:

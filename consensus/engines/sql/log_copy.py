@@ -6,13 +6,14 @@ from collections.abc import Callable, Sequence
 from quorate.consensus.engines.client.applier import Applied, Applier
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.raft import EntryBatch, TermRun
+from quorate.consensus.seal import Sealed
 from quorate.consensus.state.commands import ExpireSessions, encode
 from quorate.consensus.state.machine import Status, StoreMachine
 from quorate.consensus.store import Event
 from quorate.core import Clock
 
 from .port import Row, View
-from .rows import content_of, damaged
+from .rows import SEAL, content_of, damaged
 
 COMMAND_BYTES = 500  # a command or a row takes as long to apply as this much of a snapshot takes to load
 
@@ -49,12 +50,18 @@ class LogCopy:
         return view.last < self.n or view.anchor not in (None, (self.era, self.mark))
 
     async def apply(self, rows: Sequence[Row]) -> None:
-        """Apply the next rows, in slices. Raises `StoreStopped`; the copy is then useless, as it is after a cancellation."""
+        """Apply the next rows, in slices. Raises `StoreStopped`; the copy is then useless, as it is after a cancellation.
+
+        After `Sealed`, it has the state before the seal.
+        """
         waiting: list[bytes] = []
         for row in rows:
             if row.n != self.n + 1:
                 raise damaged(f"row {self.n + 1} of the log is missing")
             floor, commands = content_of(row)
+            if commands and commands[0].startswith(SEAL):
+                await self._run(waiting)
+                raise Sealed(commands[0].removeprefix(SEAL).decode(errors="replace"))
             if floor or row.era != self.era:
                 await self._run(waiting)
                 self.machine.skip_revisions(max(floor, row.era, self.machine.revision))

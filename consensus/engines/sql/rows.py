@@ -9,6 +9,12 @@ from quorate.core import pack, unpack
 
 from .port import Row
 
+SEAL = b"sealed: "
+"""Begins the only command of a row that seals the store. It is no valid command, so versions without seals stop at it too.
+
+No later row is applied, so none is acknowledged. A snapshot after the last row releases the store.
+"""
+
 
 def batch_of(commands: Sequence[bytes], floor: int = 0) -> tuple[int, bytes]:
     """The mark and the batch of a row."""

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus import KeyValue
-from quorate.consensus.engines.sql.copying import read_state, read_stopped, write_keys
+from quorate.consensus.engines.sql.copying import read_state, read_stopped, release, seal, write_keys
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import ConfigError
 from quorate.jepsen_like.simulation.database import DatabaseServer
@@ -41,7 +41,7 @@ async def test_a_killed_node_does_not_prevent_a_copy(c):
     ]  # the log is compacted
     assert (await c.do(read_state(c.server.connect(), c.clock))).range(b"") == items
     await c.crash(c.stores[0])
-    assert (await c.do(read_stopped(c.server.connect(), c.clock))).range(b"") == items
+    assert (await c.do(read_stopped(c.server.connect(), c.clock)))[0].range(b"") == items
 
 
 @on(1)
@@ -49,3 +49,18 @@ async def test_a_node_that_waits_for_the_next_era_prevents_a_copy(c):
     c.server.restart()
     with pytest.raises(ConfigError, match="stop the nodes first: n0"):
         await c.do(read_stopped(c.server.connect(), c.clock))
+
+
+@on(1)
+async def test_a_seal_outlasts_restarts_of_the_server_and_its_release_keeps_the_keys(c):
+    item = await put(c, c.stores[0], b"kept")
+    await c.crash(c.stores[0])
+    c.server.restart()
+    await c.do(seal(c.server.connect(), c.clock, "it was copied"))
+    c.server.restart()
+    machine, found = await c.do(read_stopped(c.server.connect(), c.clock))
+    assert (machine.range(b""), found) == ([item], "it was copied")
+    assert await c.do(release(c.server.connect(), c.clock, c.entropy))
+    late = c.start("late")
+    await c.until(late.session.valid)
+    assert await c.do(late.range(b"")) == [item]
