@@ -34,6 +34,7 @@ class Command:
 
     * `start` launches a runner, and exits. It may use `{id}`, `{group}`, `{pool}`, `{version}` and `{env}`. An argument with
       `{env}` is repeated for each variable that the runner needs, as `NAME=value`. They are also in the command's environment.
+      `{version}` is empty unless the node has `Node(version=...)`.
     * `stop` stops and removes a runner. It may use `{id}` and `{group}`. It may fail for a runner that `list` does not show;
       the first such failure is logged as a warning.
     * `list` prints the ids of the runners that are starting or running, among any other text. It may use `{group}`.
@@ -67,7 +68,15 @@ class Command:
 
     async def start(self, launch: Launch) -> None:
         values = {"id": launch.id, "group": launch.group, "pool": launch.pool, "version": launch.version}
-        await self._start.run(values, launch.environment)
+        try:
+            await self._start.run(values, launch.environment)
+        except ChildProcessError as error:
+            if launch.version or "version" not in self._start.uses:
+                raise
+            raise ChildProcessError(
+                "{version} is empty, because the node has no version. Set Node(version=...), or take {version} out "
+                f"of the start command. With the empty value, {error}"
+            ) from error
 
     async def stop(self, id: str) -> None:
         values = _values_of(id)

@@ -102,3 +102,19 @@ def test_stop_may_fail_only_for_a_runner_that_is_not_listed():
 def test_the_output_comes_from_a_fourth_command():
     assert run(command().output("g-a")) == ""
     assert run(command(output=["echo", "log of {id}"]).output("g-a")) == "log of g-a"
+
+
+@pytest.mark.parametrize(
+    ("image", "version", "blamed"),
+    [("app:{version}", "", True), ("app:{version}", "2", False), ("app", "", False)],
+)
+def test_a_failed_start_names_an_empty_version_that_it_has_used(image, version, blamed):
+    backend = command(start=script("sys.exit('Invalid image name')", image))
+    with pytest.raises(ChildProcessError, match="Invalid image name") as raised:
+        run(backend.start(Launch("g-a", "g", "video", version, {})))
+    assert ("Node(version=...)" in str(raised.value)) == blamed
+
+
+def test_a_start_that_accepts_an_empty_version_gets_it(tmp_path):
+    run(command(start=["touch", tmp_path / "app{version}"]).start(Launch("g-a", "g", "video", "", {})))
+    assert (tmp_path / "app").exists()
