@@ -52,7 +52,7 @@ class BodyCell(Cell):
             else:
                 return
             if self._waiter is not None and not self._waiter.done():
-                self._waiter.set_result(None)
+                self._wake()
 
     def hold_messages(self, held: bool) -> None:
         self._quota = 0  # so that `receive` is an `await` that gives way
@@ -144,15 +144,34 @@ class BodyCell(Cell):
         return found, seen
 
     def _wake(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
+        if self._waiter is None or self._waiter.done() or self.scheduled:
+            return
+        if self.kernel.scheduler.admits_wakeup():
             self._waiter.set_result(None)
+        else:
+            self.kernel.scheduler.wake(self)
+
+    def run(self, budget: int) -> int:
+        """Wake the body, which has waited in the run queue because a flood of others was woken before it."""
+        self.scheduled = False
+        if self.state == EXITING and isinstance(self.driver, TaskDriver):
+            self.arm_deadline()
+            self.driver.cancel_if_due()
+        elif self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+        return 0
 
     # -- the exit ------------------------------------------------------------------------------------------
 
     def begin_shutdown(self) -> None:
-        assert self.driver is not None
-        self.arm_deadline()
-        self.driver.cancel()
+        assert isinstance(self.driver, TaskDriver)
+        # Behind a gate, there is little time to clean up. A body that exits itself must not begin another await.
+        if self.gate is not None or self.driver.cr_running or self.kernel.scheduler.admits_wakeup():
+            self.arm_deadline()
+            self.driver.cancel()
+        else:
+            self.driver.cancel_later()
+            self.kernel.scheduler.wake(self)
 
     def returned(self, value: object) -> Steps | None:
         self.mark_exiting(NORMAL)

@@ -3,7 +3,8 @@
 However many processes are ready, the queue takes one callback of the event loop per turn. Each process handles at
 most `slice_messages` before the next one runs. After `turn_messages` the queue returns to the loop, so that sockets
 and timers are not starved. Calls to idle servers are handled in their callers' turns or on arrival, up to `turn_messages`
-of them; further calls go through the queue. A process never runs inside another step of itself.
+of them; further calls go through the queue. So do the bodies that messages or exit signals wake, if there are very many in one turn.
+A process never runs inside another step of itself.
 """
 
 import asyncio
@@ -113,6 +114,7 @@ class Scheduler:
         self._armed = False
         # Calls that may still be handled in their callers' turns, before the next turn of the queue.
         self.inline_budget = self.inline_limit = turn_messages
+        self._wakeups = 0  # of bodies, since the last turn of the queue
         self._context = contextvars.copy_context()  # that of the opener of the node; processes have their own
         self.monitor: LoopMonitor = ClockMonitor(clock)
         self._turned = -math.inf  # when the last turn began
@@ -129,6 +131,13 @@ class Scheduler:
         process.scheduled = True
         if not self._armed:
             self.arm()
+
+    def admits_wakeup(self) -> bool:
+        """Whether one more body may be woken directly. The loop resumes all of those in one turn, however many they are."""
+        self._wakeups += 1
+        if self._wakeups > self._turn_messages and not self._armed:
+            self.arm()  # early, so that only a flood reaches the limit
+        return self._wakeups <= 2 * self._turn_messages
 
     def caught_up(self) -> "asyncio.Future[None]":
         """A future that is resolved when all processes that are queued now have had their turn."""
@@ -154,7 +163,7 @@ class Scheduler:
 
     def _turn(self) -> None:
         self._armed = False
-        self.inline_budget = self.inline_limit
+        self.inline_budget, self._wakeups = self.inline_limit, 0
         ready = self.ready
         budget = self._turn_messages
         monitor = self.monitor

@@ -126,6 +126,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     __slots__ = (
         "_awaited",
+        "_cancel_due",
         "_cleanup",
         "_closing",
         "_context",
@@ -158,6 +159,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
         self._context = context
         self._kept = kept
         self.abandoned = False
+        self._cancel_due = False
         self._cleanup: Cleanup | None = None  # of `_steps`, if its gate was closed at a resumption
         self._closing: Waits | None = None  # of code that was dropped, while a library releases what it holds
         self._awaited: Any = _NOTHING  # awaited by the first step, until the task takes over
@@ -279,12 +281,21 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     def cancel(self) -> None:
         """Cancel the await that the process is suspended in."""
+        self._cancel_due = False
         self.task.cancel()
+
+    def cancel_later(self) -> None:
+        """Cancel at `cancel_if_due`, or when the await ends by itself. The code is not resumed before that."""
+        self._cancel_due = True
+
+    def cancel_if_due(self) -> None:
+        if self._cancel_due:
+            self.cancel()
 
     def abandon(self) -> None:
         """Close the process's code instead of resuming it, because the process was declared dead."""
         self.abandoned = True
-        self.task.cancel()
+        self.cancel()
 
     def is_clean(self) -> bool:
         """Whether the task can be used for another message: the last one has left no cancellation behind."""
@@ -323,6 +334,9 @@ class TaskDriver(Coroutine[Any, Any, None]):
     # -- steps ---------------------------------------------------------------------------------------------
 
     def _step(self, error: BaseException | None) -> Any:
+        if self._cancel_due:
+            self.cancel()
+            return None  # the task throws the cancellation in its next step
         scheduler = self._scheduler
         tick = scheduler.monitor.tick
         try:

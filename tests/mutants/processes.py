@@ -284,7 +284,7 @@ SIGNALS = (
     Mutant(
         "nobody is woken",
         "processes/body_cell.py",
-        "            if self._waiter is not None and not self._waiter.done():\n                self._waiter.set_result(None)\n\n    def hold_messages",
+        "            if self._waiter is not None and not self._waiter.done():\n                self._wake()\n\n    def hold_messages",
         "\n    def hold_messages",
         first=ONE,
     ),
