@@ -290,6 +290,13 @@ class Store(Protocol):
         """Linearizable read of the sessions that are alive, sorted by id."""
         ...
 
+    def awaits_renewal(self, session: int) -> bool:
+        """Whether this node is still finding out if the holder of a session lives. That ends within the session's lifetime.
+
+        A database ends no session by itself. So one that a node finds at its start may be that of a holder that died long ago.
+        """
+        ...
+
     def age_s(self) -> float:
         """How many seconds this node's copy can be out of date at most (inf: never confirmed)."""
         ...

@@ -5,7 +5,7 @@ asking the store. A lost claim stays lost; registering the name again gives a ne
 """
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from dataclasses import dataclass
 from inspect import isawaitable
@@ -114,6 +114,9 @@ class Held:
     asked: RegistrationRequest
     attempt: int = 0
     in_doubt: bool = False  # the store may or may not have other metadata
+    unreturned: Callable[[], bool] | None = (
+        None  # whether it was won for a standby's call that has yet to return it
+    )
 
 
 def report_lost(

@@ -66,6 +66,7 @@ class RegistrationRequest:
     on_lost: OnLost = "exit"
     resolve_conflict: Resolver | None = None
     merge: Callable[[], Awaitable[object]] | None = None
+    waits: Callable[[], bool] | None = None  # for a standby: whether its call is still in progress
 
 
 def scope_of(name: object, scope: Scope | None) -> Scope:

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
-from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Store, StoreStopped
+from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Overloaded, Store, StoreStopped
 from quorate.core import (
     BackgroundTasks,
     ConfigError,
@@ -30,7 +30,7 @@ from quorate.core import (
     slices,
     timeout,
 )
-from quorate.registry.errors import NameTaken
+from quorate.registry.errors import ClaimLost, NameTaken
 from quorate.registry.groups.changes import Changes
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
@@ -134,6 +134,9 @@ class Registry:
         With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
         or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's).
 
+        With the store in a database, a node that has just started believes an owner only when that renews its session. If the
+        owner was killed, the call waits for the end of that session, and gets the name.
+
         A strong claim is lost when this node loses its session, because it was cut off from the majority, or paused, for some
         seconds. An available one is lost in a conflict. `on_lost` says what happens then; for a strong name, before any other
         process can own it:
@@ -156,23 +159,28 @@ class Registry:
 
         Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
         live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own
-        the name now; call again to find out), `ClaimLost` (won and lost immediately), `EncodeError`,
-        `TooLarge`, `ConfigError`.
+        the name now; call again to find out), `ClaimLost` (won and lost immediately, so `on_lost` does not apply;
+        never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge)
         (scope, key), asked = self._request(name, scope, process, metadata, on_lost, resolve_conflict, merge)
         names = self._scopes[scope]
         if not wait:
             return await names.register(key, asked, timeout_s)
-        while not names.watchers.closed:
-            with names.watchers.expect(key) as changed:
-                local_cell(self._kernel, process)
-                try:
-                    return await names.register(key, asked, timeout_s)
-                except NameTaken:
-                    await changed.wait()
-                except (NoQuorum, OutcomeUnknown):
-                    await sleep(self._kernel.clock, RETRY_S)
+        waiting = True
+        asked = replace(asked, waits=lambda: waiting)
+        try:
+            while not names.watchers.closed:
+                with names.watchers.expect(key) as changed:
+                    local_cell(self._kernel, process)
+                    try:
+                        return await names.register(key, asked, timeout_s)
+                    except NameTaken:
+                        await changed.wait()
+                    except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost):
+                        await sleep(self._kernel.clock, RETRY_S)
+        finally:
+            waiting = False
         raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
 
     def _request(
@@ -318,7 +326,8 @@ class Registry:
         """Return the process that has the name, or None. Never returns a process known to be dead.
 
         For a strong name this is linearizable, and raises `NoQuorum`. If this node knows no owner of an available name, it asks
-        the nodes that it can reach, and waits up to half a second for them.
+        the nodes that it can reach, and waits up to half a second for them. On a node that has just started, it may wait for a
+        sign of life of the owner, as `register` does, but no longer than `timeout_s`.
         """
         entry = await self.lookup(name, scope=scope, timeout_s=timeout_s)
         return None if entry is None else Ref(self._kernel, entry.pid)

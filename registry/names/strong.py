@@ -94,6 +94,8 @@ class StrongNames:
         self._clock = node.runtime.clock
         self._turns = Turns(self._clock)  # of the operations on each name
         self._groups = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=GROUP)
+        # Apart from registrations, so that none of those waits behind a flood.
+        self._deletions = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=SLICE)
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()
         self._attempts = itertools.count(1)
@@ -110,7 +112,13 @@ class StrongNames:
     # Reading
 
     async def lookup(self, key: bytes, timeout_s: float | None = None) -> Entry | None:
-        return self.living(await self._store.get(key, timeout_s=timeout_s))
+        item = await self._store.get(key, timeout_s=timeout_s)
+        if item is not None and self._store.awaits_renewal(item.session):
+            with suppress(TimeoutError):
+                async with timeout(self._clock, timeout_s):
+                    await self._renewal_or_end(item.session)
+                    item = await self._store.get(key)
+        return self.living(item)
 
     def peek_owner(self, key: bytes) -> Pid | None:
         entry = self.living(self._store.peek(key).value)
@@ -151,9 +159,21 @@ class StrongNames:
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
         if asked.metadata is not None:
             asked = self._kept(asked)
-        if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
-            with line:
-                return await self._register(key, asked, line, timeout_s, again=False)
+        while True:
+            try:
+                if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
+                    with line:
+                        return await self._register(key, asked, line, timeout_s, again=False)
+                return await self._register_in_turn(key, asked, timeout_s)
+            except NameTaken:
+                item = self._store.peek(key).value
+                if item is None or not self._store.awaits_renewal(item.session):
+                    raise
+            await self._renewal_or_end(item.session)
+
+    async def _register_in_turn(
+        self, key: bytes, asked: RegistrationRequest, timeout_s: float | None
+    ) -> Claim:
         pid, call = asked.pid, next(self._attempts)
         await self._session_id(timeout_s)
         with await self._turns.take(key, timeout_s) as line:
@@ -271,7 +291,7 @@ class StrongNames:
     async def _remove(self, key: bytes, fence: int, timeout_s: float | None) -> None:
         """Remove the record of a dead owner, if it is still there. Raises `NoQuorum`."""
         try:
-            await self._store.txn([created_at(key, fence)], [Delete(key)], timeout_s=timeout_s)
+            await self._delete(key, fence, timeout_s)
         except OutcomeUnknown as error:
             raise NoQuorum(
                 "nothing was registered, because the store has not confirmed that the record of the dead owner is gone"
@@ -304,6 +324,7 @@ class StrongNames:
                 raise _exited(asked)
             if not claim.valid():
                 raise ClaimLost(asked.term, claim.fence)
+            held.unreturned = None
             return True
         return False
 
@@ -346,7 +367,7 @@ class StrongNames:
             claim = held.claim
             claim.leaving = True
             try:
-                await self._store.txn([created_at(key, claim.fence)], [Delete(key)], timeout_s=timeout_s)
+                await self._delete(key, claim.fence, timeout_s)
             except UNSETTLED:
                 reachable("names: an unregistration is in doubt")
                 self._give_up(key, claim)
@@ -358,6 +379,18 @@ class StrongNames:
                 raise
             self._forget(key, claim)
             return True
+
+    async def _delete(self, key: bytes, fence: int, timeout_s: float | None) -> None:
+        """Delete a registration, if it is still there. Concurrent deletions share a transaction."""
+        while True:
+            session = self._store.session.id or await self._session_id(timeout_s)
+            try:
+                await self._deletions.txn(
+                    session, [created_at(key, fence)], [Delete(key)], timeout_s=timeout_s
+                )
+            except SessionLost:
+                continue
+            return
 
     def claims(self) -> list[Claim]:
         return [held.claim for held in self._held.values() if held.claim.valid()]
@@ -421,7 +454,7 @@ class StrongNames:
     def _report_lost(self, key: bytes, held: Held) -> None:
         """Notify the process in the way that it requested."""
         claim = held.claim
-        if self._kernel.has_ended(claim.pid):
+        if self._kernel.has_ended(claim.pid) or (held.unreturned is not None and held.unreturned()):
             return
         if self._store.session.id == claim.session_id:
             self._log(claim).warning(
@@ -512,11 +545,9 @@ class StrongNames:
         if self._kernel.has_ended(asked.pid):
             self._removals.add(key, fence, session)
             raise _exited(asked)
-        claim = self._hold(key, asked, attempt, fence, session)
-        if not claim.valid() or fence_of(self._store.peek(key).value) != fence:
-            self._lose(self._held[key])
+        if self._store.session.id != session or fence_of(self._store.peek(key).value) != fence:
             raise ClaimLost(asked.term, fence)
-        return claim
+        return self._hold(key, asked, attempt, fence, session)
 
     def _hold(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
         pid = asked.pid
@@ -524,11 +555,12 @@ class StrongNames:
             self._lose(before)
         lost = self._to_regain.get(key)
         claim = Claim(asked.term, pid, fence, self._store.session, session, key)
+        held = self._held[key] = Held(claim, asked, attempt, unreturned=asked.waits)
         if lost is not None and lost.claim.pid == pid:
+            held.unreturned = None
             del self._to_regain[key]
             reachable("names: a lost name is regained")
             self._node.send(pid, ClaimRegained(claim.name, fence, claim))
-        self._held[key] = Held(claim, asked, attempt)
         self._owners.setdefault(pid.serial, {})[key] = claim
         return claim
 
@@ -558,7 +590,12 @@ class StrongNames:
         claims = self._owners.get(pid.serial, {}).values()
         self._backlog.add(lambda claim: self._give_up(claim.key, claim), claims)
 
-    # The session
+    # Sessions
+
+    async def _renewal_or_end(self, session: int) -> None:
+        """Wait until it is known whether the holder of a session lives. That takes one lifetime at most."""
+        while self._store.awaits_renewal(session):
+            await sleep(self._clock, RETRY_S / 4)
 
     async def _session_id(self, timeout_s: float | None) -> int:
         """Return the node's session, as soon as it has one. Raises `NoQuorum` after `timeout_s` (default 5) seconds."""
@@ -570,7 +607,7 @@ class StrongNames:
                     self._session_opened.clear()
                     await self._session_opened.wait()
                 return session
-        raise NoQuorum("this node has no session, because the store does not respond; nothing was registered")
+        raise NoQuorum("this node has no session, because the store does not respond; nothing was changed")
 
 
 def _exited(asked: RegistrationRequest) -> NotLocal:

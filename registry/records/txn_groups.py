@@ -12,12 +12,12 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from quorate.consensus import OPS_LIMIT, Compare, Get, Op, Put, SessionLost, Store, TxnResult
+from quorate.consensus import OPS_LIMIT, Compare, Delete, Get, Op, Put, SessionLost, Store, TxnResult
 from quorate.core import Backlog, Clock, EncodeError, TooLarge
 
 from .batcher import UNDER_WAY, Batcher
 
-GROUP_BYTES = 64 * 1024  # of what one group stores
+GROUP_BYTES = 64 * 1024  # of what one group stores or deletes
 RESULTS_AT_ONCE = 12  # reported in one turn of the loop, because each may start a singleton
 TAKEN_AT_ONCE = 120  # looked at in one turn of the loop; those of an ended session may be thousands
 
@@ -109,6 +109,8 @@ class TxnGroups:
                     keys.append(op.key)
                 if isinstance(op, Put):
                     size_bytes += len(op.key) + len(op.value)
+                elif isinstance(op, Delete) and (item := self._store.peek(op.key).value) is not None:
+                    size_bytes += len(item.value)  # it is in the result
             if group and (
                 max(guards, ops) > OPS_LIMIT or size_bytes > GROUP_BYTES or not written.isdisjoint(keys)
             ):

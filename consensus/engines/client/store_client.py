@@ -137,6 +137,9 @@ class StoreClient(ABC):
     @abstractmethod
     def status(self) -> StoreStatus: ...
 
+    def awaits_renewal(self, session: int) -> bool:
+        return False
+
     def leads(self) -> bool:
         return False
 

@@ -203,6 +203,9 @@ class EtcdStore:
     def watch(self, prefix: bytes, callback: Callable[[Sequence[Event]], None]) -> Watch:
         return self._watches.add(prefix, callback, self._mirror.revision)
 
+    def awaits_renewal(self, session: int) -> bool:
+        return False
+
     def leads(self) -> bool:
         item = self._mirror.records.get(LEADER)
         return item is not None and item.session == self.session.id != NO_SESSION

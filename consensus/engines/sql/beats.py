@@ -13,11 +13,16 @@ from quorate.consensus.store import SessionInfo
 
 
 class Beats:
-    """`due` is when the next read can find an expired session."""
+    """`due` is when the next read can find an expired session.
+
+    `silent` are the sessions of the first read that have not been renewed since. Their holders may have died long ago.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[int, tuple[int, float]] = {}  # by session: its beat, and since when
+        self._is_new = True
         self.due = inf
+        self.silent: set[int] = set()
 
     def expired(
         self, sessions: Iterable[SessionInfo], beats: Mapping[int, int], began_at: float, ended_at: float
@@ -33,4 +38,8 @@ class Beats:
                 late.append(session.id)
             else:
                 self.due = min(self.due, since + session.ttl_s)
+        if self._is_new:
+            self._is_new, self.silent = False, set(self._seen)
+        elif self.silent:
+            self.silent = {one for one in self.silent if self._seen.get(one) == before[one]}
         return late
