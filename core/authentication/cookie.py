@@ -12,7 +12,8 @@ be readable by its group, as Kubernetes mounts secrets that way.
 A file, a variable and an argument are read in the same way, since one is often filled from another. The text may be in
 UTF-16. White space, a byte order mark, quotes, `QUORATE_COOKIE=` and lines that begin with `#` are ignored. A text of a
 single line is the cookie, whatever it begins with. In an env file, which is a text with `QUORATE_COOKIE=` in it, even in a
-comment, only the assignments of the two variables count.
+comment, only the last assignment of each of the two variables counts. Text that anybody could guess is refused: an env file
+that only sets other variables, and a reference such as `$NAME` that no shell has expanded.
 
 Nodes of earlier versions take a line as it is written, with its mark and quotes. A handshake has room for two keys. So a
 single cookie is also valid as it is written, and two cookies are valid only as they are written.
@@ -51,6 +52,8 @@ from quorate.core.values.saved_text import (
     setting,
 )
 
+from .shell_syntax import is_reference, sets_variables
+
 log = logging.getLogger("quorate.links")
 
 COOKIE_VARIABLE = "QUORATE_COOKIE"
@@ -65,6 +68,7 @@ _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl ra
 _ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL | re.IGNORECASE)
 _VARIABLES = (COOKIE_VARIABLE.encode(), SECOND_VARIABLE.encode())
 _MENTION = re.compile(rb"\b(?:%b|%b)\s*=" % _VARIABLES, re.IGNORECASE)
+_ONLY_COMMENT = re.compile(rb"""(?:""|'')?\s+#""")
 _OTHERS = 0o077  # the permissions of the group and of other users
 _GROUP_READS = 0o040
 # 4 MiB and about 10 ms, once per process. More would stall the event loop, and slow every command. Part of the protocol.
@@ -207,13 +211,13 @@ def read_cookie(path: Path) -> bytes:
         raise CookieError(f"cannot read the cookie file {path}: {error.strerror or error}") from error
     except ConfigError as error:
         raise CookieError(str(error)) from None
-    return _parse([data], f"the cookie file {path}")
+    return _parse([data], f"the cookie file {path}", is_file=True)
 
 
-def _parse(texts: Sequence[str | bytes], what: str) -> _Cookies:
+def _parse(texts: Sequence[str | bytes], what: str, *, is_file: bool = False) -> _Cookies:
     """Return the one or two cookies in these texts. Raises `CookieError`."""
     data = [text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text for text in texts]
-    lines = [line for text in data for line in _cookies_in(text, what)]
+    lines = [line for text in data for line in _cookies_in(text, what, is_file)]
     if not lines:
         raise CookieError(f"{what} is empty: put the cluster's cookie there")
     if (size := max(len(line.cookie) for line in lines)) > _LIMIT_BYTES:
@@ -240,7 +244,7 @@ def _parse(texts: Sequence[str | bytes], what: str) -> _Cookies:
     return found
 
 
-def _cookies_in(text: bytes, what: str) -> Sequence[_Line]:
+def _cookies_in(text: bytes, what: str, is_file: bool) -> Sequence[_Line]:
     if isinstance(text, _Cookies):
         return text.lines
     try:
@@ -248,11 +252,22 @@ def _cookies_in(text: bytes, what: str) -> Sequence[_Line]:
     except ConfigError as error:
         raise CookieError(str(error)) from None
     if encoding_of(text) != "utf-8":
-        return _wide_cookies_in(text, what)
+        return _wide_cookies_in(text, what, is_file)
     written = {_unmarked(line): line for line in _lines_of(text)}
     bare = [line for line in map(_unmarked, _lines_of(text)) if line]
     kept = _assignments(bare, what) if _is_env_file(bare) else _without_comments(bare, what)
     lines = [_Line(cookie, written[line]) for line in kept if (cookie := _unwrapped(line))]
+    if (is_file or len(bare) > 1) and sets_variables([line for line in kept if not _variable_of(line)]):
+        raise CookieError(
+            f"{what} sets other variables, but not {COOKIE_VARIABLE}, so it has no cookie: add a line {COOKIE_VARIABLE}= with "
+            f"the secret. If a line is the cookie as it stands, put {COOKIE_VARIABLE}= in front of it"
+        )
+    names = {found[1] for line in bare if (found := _ASSIGNMENT.fullmatch(line))}
+    if any(is_reference(line.cookie, names) for line in lines):
+        raise CookieError(
+            f"{what} has a reference, such as $NAME, that nothing has expanded, so anybody could guess it: write the secret "
+            f"itself there, or let a shell set {COOKIE_VARIABLE}"
+        )
     if any(re.search(rb"\s#\s|^\$[({]", line.cookie) for line in lines):
         log.warning(
             "%s has a comment behind the cookie, or a `$` that no shell has expanded. That counts as a part of the "
@@ -273,7 +288,7 @@ def _cookies_in(text: bytes, what: str) -> Sequence[_Line]:
     return [_Line(whole, whole)]
 
 
-def _wide_cookies_in(text: bytes, what: str) -> Sequence[_Line]:
+def _wide_cookies_in(text: bytes, what: str, is_file: bool) -> Sequence[_Line]:
     """The cookies in UTF-16 or UTF-32. Earlier versions split the bytes into lines, and accept one or two long ones."""
     written = _lines_of(text)
     accepted = len(written) <= 2 and all(len(line) >= MIN_BYTES for line in written)
@@ -283,7 +298,7 @@ def _wide_cookies_in(text: bytes, what: str) -> Sequence[_Line]:
         if not accepted:
             raise CookieError(str(error)) from None
         return [_Line(line, line) for line in written]  # random bytes that begin like a mark
-    lines = _cookies_in(decoded.replace("\0", "").encode(), what)
+    lines = _cookies_in(decoded.replace("\0", "").encode(), what, is_file)
     if not accepted:
         return lines
     if len(written) > len(lines):  # one is a comment, or another variable
@@ -308,8 +323,14 @@ def _unmarked(line: bytes) -> bytes:
 def _unwrapped(line: bytes) -> bytes:
     """The cookie in a line, without the syntax of a shell."""
     if (found := _ASSIGNMENT.fullmatch(line)) and found[1].upper() in _VARIABLES:
-        line = found[2]
+        line = b"" if _ONLY_COMMENT.match(found[2]) else found[2]
     return setting(line.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
+
+
+def _variable_of(line: bytes) -> bytes | None:
+    """Which of the two variables this line sets."""
+    found = _ASSIGNMENT.fullmatch(line)
+    return found[1].upper() if found and found[1].upper() in _VARIABLES else None
 
 
 def _is_env_file(lines: list[bytes]) -> bool:
@@ -317,10 +338,8 @@ def _is_env_file(lines: list[bytes]) -> bool:
 
 
 def _assignments(lines: list[bytes], what: str) -> list[bytes]:
-    """The lines of an env file that set a cookie. The others are no secrets."""
-    kept = [
-        line for line in lines if (found := _ASSIGNMENT.fullmatch(line)) and found[1].upper() in _VARIABLES
-    ]
+    """The last line of an env file that sets each cookie, as in a shell. The others are no secrets."""
+    kept = list({variable: line for line in lines if (variable := _variable_of(line))}.values())
     if not kept:
         raise CookieError(
             f"{what} has {COOKIE_VARIABLE}= only in a comment or a command, so it sets no cookie: begin a line with "

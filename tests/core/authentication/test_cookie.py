@@ -300,7 +300,7 @@ def test_the_syntax_of_a_shell_alone_is_no_cookie(text, tmp_path) -> None:
         from_file(text, tmp_path)
 
 
-@pytest.mark.parametrize("line", [f"{OLD}  # production", "QUORATE_COOKIE=$(openssl rand -hex 32)"])
+@pytest.mark.parametrize("line", [f"{OLD}  # production", "QUORATE_COOKIE=$(k3Jx9!pQ7vLm2Zr8"])
 def test_what_only_a_shell_would_remove_is_pointed_out(line, tmp_path, caplog) -> None:
     from_file(line.encode(), tmp_path)
     assert "counts as a part of the cookie" in caplog.text
@@ -341,3 +341,73 @@ def test_the_variable_of_an_env_file_counts_in_any_letter_case(start: str) -> No
     valid = set(keys_of(f"{start}s3cretS3CRETs3cretS3CRET\nno_proxy=localhost\n").each)
     assert set(keys_of("s3cretS3CRETs3cretS3CRET").each) <= valid
     assert valid.isdisjoint(keys_of("no_proxy=localhost").each)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("first", ["change-me", "$OTHER_SECRET", ""])
+def test_the_last_assignment_counts(first, encoding, tmp_path):
+    text = f"QUORATE_COOKIE={first}\nQUORATE_COOKIE={NEW}".encode(encoding)
+    plain, written = resolve(cookie_file(tmp_path / "c", text)).each
+    assert plain == NEW.encode() and plain in written.replace(b"\0", b"")
+
+
+def test_each_variable_of_a_rotation_has_its_last_assignment():
+    both = f"QUORATE_COOKIE={OLD}\nQUORATE_SECOND_COOKIE={NEW}\n"
+    assert keys_of(f"QUORATE_COOKIE=change-me\nQUORATE_SECOND_COOKIE=too\n{both}") == keys_of(both)
+    assert keys_of(f"{both}QUORATE_SECOND_COOKIE= # only for a rotation") == keys_of(f"QUORATE_COOKIE={OLD}")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"DJANGO_SETTINGS_MODULE=shop.settings\nCLUSTER_COOKIE={OLD}",
+        f"DJANGO_SETTINGS_MODULE=shop.settings\n{OLD}",
+        f"environment=production\ncookie={OLD}",
+        "set -euo pipefail\nexport stage=production",
+        "# settings\nDEBUG=0",
+        "CLUSTER_COOKIE_OF_SHOP=",
+    ],
+)
+def test_another_variable_is_no_cookie(text, encoding, tmp_path):
+    with pytest.raises(CookieError, match="sets other variables") as raised:
+        from_file(text.encode(encoding), tmp_path)
+    assert OLD not in str(raised.value)
+
+
+@each_source
+@pytest.mark.parametrize(
+    "value",
+    [
+        "$DJANGO_SECRET_KEY",
+        '"$KEY" # shared',
+        "${key}",
+        "${KEY:-change-me}",
+        "shop-$SECRET_KEY",
+        "$(openssl rand -hex 32)",
+        "$(SECRET)",
+        "`cat secret`",
+        "%SECRET_KEY%",
+    ],
+)
+def test_a_reference_is_no_cookie(read, value, tmp_path):
+    for text in (value, f"DEBUG=0\nQUORATE_COOKIE={value}"):
+        with pytest.raises(CookieError, match="nothing has expanded"):
+            read(text.encode(), tmp_path)
+
+
+@pytest.mark.parametrize(
+    "secret",
+    [
+        "k3Jx9=pQ7vLm2Zr8Tb",
+        "$k3Jx9pQ7vLm2Zr8Tb",
+        "$2b$12$R9h/cIPz0gi.URNNX3kh2O",
+        "7$(q=z_1)e$ab!x^0@4m",
+        "pa$$WORD-of-the-cluster",
+        "MFRGGZDFMZTWQ2LK====",
+        "u_Xb-3kQ9zLm0pQ7vLm2Zr8=",
+    ],
+)
+def test_a_secret_may_have_the_signs_of_a_shell(secret, tmp_path):
+    for text in (secret, f"{secret}\n{NEW}", f"DEBUG=0\nQUORATE_COOKIE={secret}"):
+        assert resolve(cookie_file(tmp_path / "c", text.encode())).each[0] == secret.encode()
