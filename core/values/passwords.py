@@ -2,12 +2,25 @@
 
 import re
 
-_KEYWORD = r"(?:password|passwd|pwd)\s*="
+_KEYWORD = r"(?:password|passwd|pwd)\s*(?:=|%3[Dd])"
 # Where an address may have its password, within a message. A URL has lost a slash if it was taken for a path.
 _QUOTED = re.compile(
     r"\w://?[^\s:/]*:(?!PASSWORD@)\S*@"
     rf"""|(?i:{_KEYWORD})(?!\.\.\.)\s*(?:'(?:\\.|[^'\\])*'|"[^"]*"|\{{[^}}]*\}}|[^;]*(?=;\s*[\w ]+=)|\S+)"""
 )
+
+
+def has_password(part: str) -> bool:
+    """Whether a part of an address, such as its path, has swallowed the password because of a wrong separator."""
+    return re.search(rf"{_KEYWORD}|[;&?, ]pass(?:word)?[:=]", part, re.IGNORECASE) is not None
+
+
+def only_scheme(text: str) -> str:
+    """For messages about an address of an unknown form, which may have a password anywhere. A plain word or path stays."""
+    if re.fullmatch(r"[\w./~-]*", text):
+        return text
+    scheme = re.match(r"[\w+]+(?::/+|//)", text)
+    return f"{scheme[0] if scheme else ''}..."
 
 
 def without_password(address: str) -> str:

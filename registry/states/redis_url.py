@@ -10,6 +10,7 @@ from collections.abc import Callable
 from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 
 from quorate.core import ConfigError
+from quorate.core.values.passwords import has_password
 
 log = logging.getLogger("quorate.registry")
 
@@ -79,9 +80,12 @@ def _split(text: str) -> SplitResult:
         )
     else:
         valid = (
-            parts.scheme in _SCHEMES and port != 0 and not re.search(r"[,\s]", host) and "@" not in parts.path
+            parts.scheme in _SCHEMES
+            and port != 0
+            and not re.search(r"[,;&=\s]|%3[aAdD]|%40", host)
+            and "@" not in parts.path
         )
-    if not valid or "@" in parts.fragment:
+    if not valid or has_password(parts.path) or re.search(r":.*@", parts.path) or "@" in parts.fragment:
         raise BadRedisUrl(_MALFORMED)
     return parts
 
@@ -96,7 +100,16 @@ def _parameters(parts: SplitResult) -> dict[str, str]:
         if name != "ssl" and name not in _FOR_CLIENT.split():
             if "@" in parts.query or not name.isidentifier():  # the name may be a piece of the password
                 raise BadRedisUrl(_MALFORMED)
+            if "password" in given:
+                raise BadRedisUrl(
+                    "a parameter after the password in the Redis URL is not supported. Remove it, or if it is a part of "
+                    "the password, write & as %26"
+                )
             raise BadRedisUrl(f"the parameter {written} of the Redis URL is not supported. Remove it")
+        if not name.endswith("password") and has_password(value):
+            raise BadRedisUrl(
+                f"the password in the Redis URL is inside of {name}. Write & between parameters"
+            )
         given.setdefault(name, value)
     return given
 

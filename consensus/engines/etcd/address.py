@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, unquote
 
 from quorate.core import Address, ConfigError
-from quorate.core.values.passwords import without_password
+from quorate.core.values.passwords import has_password, only_scheme
 
 SCHEMES = ("etcd", "etcds")
 PREFIX = "quorate"  # if the address has no path
@@ -20,6 +20,7 @@ PORT = 2379
 # `urlsplit` refuses a list of hosts if one of them is an IPv6 address.
 _URL = re.compile(r"(\w+)://([^/?#]+)([^?#]*)\??([^#]*)")
 _UNESCAPED = re.compile(r"\w+://[^/?#]*[/?#].*@")
+_MALFORMED = "the address of etcd is malformed. Write etcd://USER:PASSWORD@HOST:PORT,HOST:PORT/NAME, with IPv6 in brackets"
 
 # What follows the prefix: the users' keys, or the store's own records. When a lease ends, etcd deletes its keys in order. So
 # the record of a session goes first.
@@ -50,12 +51,18 @@ class EtcdAddress:
         parts = _URL.fullmatch(text.strip())
         if parts is None or parts[1] not in SCHEMES:
             raise ConfigError(
-                f"{without_password(text)!r} is not the address of an etcd, such as etcd://10.0.0.1:2379/name"
+                f"{only_scheme(text)!r} is not the address of an etcd, such as etcd://10.0.0.1:2379/name"
             )
         scheme, authority, path, query = parts.groups()
         credentials, _, hosts = authority.rpartition("@")
         user, _, password = credentials.partition(":")
         options = dict(parse_qsl(query, keep_blank_values=True))
+        if any(map(has_password, (user, unquote(path), *options.values()))) or not all(
+            map(str.isidentifier, options)
+        ):
+            raise ConfigError(_MALFORMED)
+        if not password and re.search(r"[^\w.-]", user):
+            raise ConfigError(_MALFORMED)
         files = {name: Path(options.pop(name)) if name in options else None for name in ("ca", "cert", "key")}
         if options:
             raise ConfigError(
@@ -84,4 +91,9 @@ class EtcdAddress:
 
 def _member(host: str) -> str:
     has_port = ":" in host and not host.endswith("]")
-    return str(Address.parse(host if has_port else f"{host}:{PORT}"))
+    try:
+        return str(Address.parse(host if has_port else f"{host}:{PORT}"))
+    except ConfigError:  # its text has the host, which may be a login without its @
+        if re.fullmatch(r"\[[0-9a-f:\]]*|[0-9.:]*", host):
+            raise
+        raise ConfigError(f"a host or a port is invalid, so {_MALFORMED}") from None

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from quorate.core import ConfigError
+from quorate.core.values.passwords import has_password
 
 log = logging.getLogger("quorate.consensus")
 
@@ -23,12 +24,14 @@ _AFTER_LOGIN = r"([^/?#]*)(/[^?#]*)?(?:\?([^#]*))?(#.*)?"
 _PARTS = re.compile(rf"(?:([^/?#@]*)@)?{_AFTER_LOGIN}", re.DOTALL)
 _PARTS_WITH_RAW_PASSWORD = re.compile(rf"(?:([^/?]*)@)?{_AFTER_LOGIN}", re.DOTALL)
 _HOST = re.compile(r"(?:\[([^\]]+)\]|(/.*|[\w.-]*))(?::([0-9]*))?")
+_USER = re.compile(r"[\w.-]*(?:@[\w.-]+\.[a-z]+)?")  # clouds name users by their mail addresses
 _SCHEMA = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^\s,"]+))\s*(?:,|$)')
 _PATH_OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)search[_-]path=((?:\\.|\S)*)", re.IGNORECASE)
 _ENCODE = "percent-encode the password: / is %2F, ? is %3F and @ is %40"
 _MALFORMED = f"the PostgreSQL URL is malformed. Write postgresql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE, and {_ENCODE}"
 WHY_HIDDEN = (
-    f"details are hidden, because an @ after the host may end a password. Write that @ as %40, or {_ENCODE}"
+    "details are hidden, because the user, the host or the database may contain a password. Check the separators in "
+    f"USER:PASSWORD@HOST/DATABASE?NAME=VALUE. Write an @ after the host as %40, or {_ENCODE}"
 )
 
 _SYNONYMS = {
@@ -88,7 +91,7 @@ class PostgresUrl:
     """What a URL says."""
 
     hosts: tuple[Host, ...] = field(repr=False)
-    hidden: bool  # the hosts and the database may be pieces of a password that is not encoded
+    hidden: bool  # a part that messages would show may have a piece of the password
     schemas: tuple[str, ...]  # the search path; if it is empty, the server's applies
     pooled: bool
     system_roots: bool  # the server's certificate is checked against the authorities of this machine
@@ -126,7 +129,12 @@ class _Parts(NamedTuple):
 
     @property
     def may_split_password(self) -> bool:
-        return ":" in self.login + self.hosts and "@" in self.hosts + self.path + self.fragment
+        may_begin = not self.login or ":" in self.login + self.hosts
+        return may_begin and "@" in self.hosts + self.path + self.fragment
+
+    def follows_password(self, name: str) -> bool:
+        """Whether this parameter may be the rest of a password with a raw &."""
+        return f"&{name}=" in self.query.lower().partition("password=")[2]
 
 
 def is_postgres_url(text: str) -> bool:
@@ -137,6 +145,7 @@ def read_url(text: str) -> PostgresUrl:
     """Raises `ConfigError`. It does no I/O, and does not need asyncpg."""
     parts = _split(re.sub(r"[\t\r\n]", "", text.strip()))
     given, ignored = _parameters(parts)
+    hidden = _may_show_password(parts, given)
     for name, choices in _CHOICES.items():
         if name in given:
             given[name] = given[name].lower().replace("_", "-")
@@ -158,14 +167,17 @@ def read_url(text: str) -> PostgresUrl:
         if not (name in _FOR_ASYNCPG.split() or "." in name or name.split("_")[0] in _SETTINGS.split()):
             if "@" in given[name] or parts.may_split_password:  # the name may be a piece of the password
                 raise ConfigError(_MALFORMED)
+            if parts.follows_password(name):
+                raise ConfigError(
+                    "a parameter after the password in the PostgreSQL URL is not supported. Remove it, or if it is a part "
+                    "of the password, write & as %26"
+                )
             raise ConfigError(
                 f"the parameter {name} of the PostgreSQL URL is not supported. Remove it, or if it is a setting of the "
                 f"server, write options=-c{name}=VALUE"
             )
     timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
-    url = PostgresUrl(
-        hosts, parts.may_split_password, schemas, pooled, system_roots, timeout_s, given, int(limit) or None
-    )
+    url = PostgresUrl(hosts, hidden, schemas, pooled, system_roots, timeout_s, given, int(limit) or None)
     for name in ignored:
         log.warning(
             "a parameter %s of the PostgreSQL URL is ignored, because another part overrides it. The URL leads to %s. "
@@ -173,6 +185,19 @@ def read_url(text: str) -> PostgresUrl:
             *(name, url.where),
         )
     return url
+
+
+def _may_show_password(parts: _Parts, given: Mapping[str, str]) -> bool:
+    """Whether a wrong separator may have put the password into another part. Raises `ConfigError` if that is certain."""
+    swallowed = {name for name, value in given.items() if has_password(value)} - {"password", "sslpassword"}
+    if swallowed & {"user", "host", "dbname", "schema", "search_path"}:
+        raise ConfigError(
+            "the password in the PostgreSQL URL is inside of another part. Write ? before the first parameter, and & "
+            "between parameters: postgresql://HOST/DATABASE?user=USER&password=PASSWORD"
+        )
+    odd_user = "password" not in given and not _USER.fullmatch(given.get("user", ""))
+    odd_database = re.search(r"[:;&=?]", given.get("dbname", ""))
+    return bool(swallowed or odd_user or odd_database or parts.may_split_password)
 
 
 def _split(text: str) -> _Parts:

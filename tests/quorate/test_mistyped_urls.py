@@ -1,0 +1,65 @@
+"""A mistyped URL shows its password nowhere. Nothing here connects."""
+
+import traceback
+
+import pytest
+from redis.asyncio.connection import parse_url
+
+from quorate import ConfigError, Node
+from quorate.consensus.engines.etcd.address import EtcdAddress
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
+from quorate.registry.states.redis_url import client_url, is_redis_url
+
+SCHEMES = "postgresql:// jdbc:postgresql:// redis:// unix:///run/ etcd:// etcds:// etcd:/ mysql:// postgresql:/ postgresql// postgresql:///"
+TYPOS = [
+    "db/app&password=hunter2",
+    "db/app;user=ann;password=hunter2",
+    "db/app password=hunter2",
+    "db/app%3Fpassword%3Dhunter2",
+    "db/app&pass=hunter2",
+    "db/app?user=ann;password=hunter2",
+    "db/app?schema=a?password=hunter2",
+    "db/app?ca=a;password=hunter2",
+    "db/app?password:hunter2",
+    "db/app?password=a&hunter2=b",
+    "db;password=hunter2",
+    "db:1,password=hunter2",
+    "ann%3Ahunter2@db/app",
+    "ann;hunter2@db/app",
+    "ann/hunter2@db/app",
+    "ann@hunter2@db/app",
+    "ann:hunter2%40db/app",
+    "ann%3Ahunter2%40db/app",
+    "ann:hunter2/app",
+    "ann:hunter2:db:1/app",
+    "db:1@ann:hunter2/app",
+    "ann:a/hunter2@db/app",
+    "ann:a?hunter2@db/app",
+    "ann:a#hunter2@db/app",
+]
+
+
+def for_messages(url):
+    """The parts of an accepted URL that a node, its driver or the server quote in an error."""
+    if is_postgres_url(url):
+        return read_url(url).where
+    if is_redis_url(url):
+        return str([parse_url(client_url(url, str)).get(part) for part in ("host", "path")])
+    return repr(EtcdAddress.parse(url))
+
+
+@pytest.mark.parametrize("option", ["store", "states"])
+@pytest.mark.parametrize("scheme", [*SCHEMES.split(), ""])
+def test_a_mistyped_url_never_shows_its_password(option, scheme, caplog):
+    shown = {}
+    for typo in TYPOS:
+        if scheme.startswith("unix") and "pass" not in typo:
+            continue  # it is the name of a file
+        try:
+            Node(cookie="a cookie of the tests", **{option: scheme + typo})
+        except ConfigError as error:
+            shown[typo] = "".join(traceback.format_exception(error))
+        else:
+            shown[typo] = for_messages(scheme + typo)
+    assert [typo for typo, text in shown.items() if "hunter2" in text] == []
+    assert "hunter2" not in caplog.text
