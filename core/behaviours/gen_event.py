@@ -37,7 +37,7 @@ from quorate.core.errors import (
     RemoteError,
     TooLarge,
 )
-from quorate.core.processes.crash_report import texts
+from quorate.core.processes.crash_report import message_of, texts
 from quorate.core.processes.exits import is_reason
 from quorate.core.processes.status import ALIVE, ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -349,7 +349,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
                 if self._passes(error):
                     raise
                 state = _NOTHING
-                self._report(old, error, "hand_over")
+                self._report(old, error, "hand_over", in_hook=True)
             await self._take_out(old, ("swapped", id), ("swapped", id))
         handler = self._made(kind, args, kwargs)
         if state is not _NOTHING:
@@ -370,7 +370,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
             if self._passes(error):
                 raise
             result = None
-            self._report(entry, error, "terminate")
+            self._report(entry, error, "terminate", in_hook=True)
         self._tell_owner(entry.owner, entry.id, told)
         return result
 
@@ -417,7 +417,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
             return self._quorate_cell.state != ALIVE or not self._quorate_cell.gate_open()
         return isinstance(error, KeyboardInterrupt | GeneratorExit | CallRejected)
 
-    def _report(self, entry: _Entry, error: BaseException, message: object) -> None:
+    def _report(self, entry: _Entry, error: BaseException, message: object, *, in_hook: bool = False) -> None:
         """Log the crash of a handler as one structured record, like that of a process: see `crash_report.py`."""
         handler = entry.handler
         try:
@@ -426,12 +426,13 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         except BaseException as failure:  # noqa: BLE001 -- `format_status` may raise anything; nothing is shown then
             status = ServerStatus(reason=error)
             shown = {"state": f"(format_status raised {type(failure).__name__}: nothing is shown)"}
+        last_message = message_of(status, None if in_hook else message)
         log.error(
             "handler %r of %s raised %s and was removed; last message: %s",
             entry.id,
             self._quorate_cell.describe(),
             safe_repr(status.reason),
-            safe_repr(status.message),
+            last_message,
             exc_info=error if status.reason is error else None,
             extra={
                 "quorate": {
@@ -441,7 +442,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
                     "handler": entry.id,
                     "kind": type(handler).__qualname__,
                     "reason": status.reason,
-                    "last_message": safe_repr(status.message),
+                    "last_message": last_message,
                     "state": shown,
                     "owner": entry.owner,
                 }

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, cast
 from quorate.core.errors import CalleeExited
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE, NOTHING
+from quorate.core.processes.crash_report import outline_of_call
 from quorate.core.processes.status import ALIVE, EXITING
 from quorate.core.runtime.ports import Timer
 from quorate.core.scheduling.call_context import current_call_chain
@@ -60,6 +61,10 @@ class Internal:
         self.function = function
         self.args = args
         self.kwargs = kwargs
+
+    def _quorate_outline(self) -> str:
+        name = getattr(self.function, "__qualname__", type(self.function).__name__)
+        return outline_of_call(name, self.args, self.kwargs)
 
     def __repr__(self) -> str:
         shown = [repr(arg) for arg in self.args] + [f"{key}={value!r}" for key, value in self.kwargs.items()]

@@ -5,7 +5,7 @@ The `quorate` attribute of the record has "event": "crash" and these keys:
     pid, name, kind         the process: `name` is its local name, `kind` its class or function
     initial_call            where its code begins
     reason                  the exception (its traceback is the record's `exc_info`)
-    last_message            the message it was handling, as text; "None" if there was none
+    last_message            the message it was handling, as text with types in place of values; "None" if there was none
     state                   the attributes of a server, each as text; None for other processes
     links, supervisor       the pids that get an exit signal; the pid of its supervisor, or None
     mailbox, trap_exits     the number of waiting messages; whether it trapped exits
@@ -18,7 +18,7 @@ Reporting never raises.
 """
 
 import reprlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from quorate.core.values.text import replace_surrogates, safe_repr
@@ -41,7 +41,7 @@ def crash(cell: Cell, error: BaseException) -> None:
 def report_crash(cell: Cell, error: BaseException) -> None:
     """Log that the code of a process raised `error`."""
     status, state = _status(cell, error)
-    message = _message(status.message)
+    message = message_of(status, cell.last_message())
     shown = "" if state is None else f"; state: {', '.join(f'{name}={text}' for name, text in state.items())}"
     handling = "" if status.message is None else f"; last message: {message}"
     parent_info = cell.kernel.parents.get(cell.pid.serial)
@@ -125,6 +125,26 @@ def texts(state: Mapping[str, Any]) -> dict[str, str]:
             break
         texts[replace_surrogates(str(name))] = HIDDEN if value is HIDDEN else _text(value)
     return texts
+
+
+def message_of(status: ServerStatus, handled: object) -> str:
+    """The message for a crash report. Its values may be secret, so they are shown only if `format_status` has chosen them."""
+    if status.arguments_shown or status.message is not handled or handled is None:
+        return _message(status.message)
+    if type(handled) is Request:
+        return _message(outline_of_call(handled.method, handled.args, handled.kwargs))
+    return _message(outline(handled))
+
+
+def outline(value: object) -> str:
+    """A value without its content. The library's own messages may say more, with a method `_quorate_outline`."""
+    own = vars(type(value)).get("_quorate_outline")
+    return f"<{type(value).__name__}>" if own is None else str(own(value))
+
+
+def outline_of_call(method: str, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    parts = [*map(outline, args), *(f"{name}={outline(value)}" for name, value in kwargs.items())]
+    return f"{method}({', '.join(parts)})"
 
 
 def _message(message: object) -> str:

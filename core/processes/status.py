@@ -19,11 +19,19 @@ class ServerStatus:
 
     `state` has the server's attributes by name. `message` is the message that it was handling: for a call or a cast a
     `Request` (with `method`, `args` and `kwargs`), None if there was none. `reason` is the exception.
+
+    A report shows only the types of a message or its arguments, unless `format_status` returns `show_arguments()`, or puts
+    another `message` in its place.
     """
 
     state: Mapping[str, Any] = field(default_factory=dict)
     message: object = None
     reason: object = None
+    arguments_shown: bool = False
+
+    def show_arguments(self) -> "ServerStatus":
+        """A copy with which a crash report shows the values in the message."""
+        return replace(self, arguments_shown=True)
 
     def hide(self, *names: str) -> "ServerStatus":
         """A copy in which the values of these attributes are hidden."""

@@ -150,7 +150,7 @@ class GenServer:
     def handle_continue(self, info: Any) -> Awaitable[object] | None:
         """Runs what `continue_with` requested. May be `async def`. The default raises `NotImplementedError`."""
         raise NotImplementedError(
-            f"{type(self).__qualname__} does not define handle_continue, which got {safe_repr(info)}"
+            f"{type(self).__qualname__} does not define handle_continue, which got a {type(info).__name__}"
         )
 
     def handle_timeout(self) -> Awaitable[object] | None:
@@ -195,8 +195,10 @@ class GenServer:
 
             return status.hide("password", "session_token")
             return dataclasses.replace(status, message="a login")
+            return status.show_arguments()
 
-        The default shows everything, as truncated text. This method must not be `async`. If it raises,
+        The default shows all attributes, as truncated text, and only the types of the message's arguments.
+        This method must not be `async`. If it raises,
         reports show neither the state nor the last message. (`sys.get_state` ignores it, because any node
         that may call it may do anything.)
         """

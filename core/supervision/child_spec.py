@@ -49,8 +49,8 @@ class ChildSpec:
 
     id: str
     start: Callable[..., Any]
-    args: tuple[Any, ...] = ()
-    kwargs: Mapping[str, Any] = field(default_factory=dict)
+    args: tuple[Any, ...] = field(default=(), repr=False)  # they may be secret
+    kwargs: Mapping[str, Any] = field(default_factory=dict, repr=False)
     restart: Restart = "permanent"
     shutdown_s: Shutdown = DEFAULT_SHUTDOWN_S
     significant: bool = False

@@ -277,7 +277,7 @@ def test_a_handler_that_raises_is_removed_alone(
         assert HEARD[-2:] == [("fragile", "ends", "ValueError"), ("after", 3)]
         (record,) = [record for record in caplog.records if hasattr(record, "quorate")]
         told: Any = vars(record)["quorate"]
-        assert (told["event"], told["handler"], told["last_message"]) == ("handler_crash", "fragile", "3")
+        assert (told["event"], told["handler"], told["last_message"]) == ("handler_crash", "fragile", "<int>")
         assert told["state"]["name"] == "'fragile'"
         assert isinstance(told["reason"], ValueError)
 

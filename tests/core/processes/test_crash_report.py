@@ -102,7 +102,7 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
             "name": "clerk",
             "kind": "Counter",
             "initial_call": "tests.core.sample_servers.Counter",
-            "last_message": f"{method.__name__}('on purpose')",
+            "last_message": f"{method.__name__}(<str>)",
             "state": {"n": "3", "heard": "[]"},
             "links": (other,),
             "supervisor": None,
@@ -111,7 +111,7 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
         }
         assert record.getMessage() == (
             f"process {ref.pid} 'clerk' (Counter) crashed: ValueError('on purpose'); "
-            f"last message: {method.__name__}('on purpose'); state: n=3, heard=[]"
+            f"last message: {method.__name__}(<str>); state: n=3, heard=[]"
         )
 
     play.one(main)
@@ -221,6 +221,9 @@ def test_a_large_state_or_message_is_cut_before_it_becomes_text(
         def fail(self, items: list[Item]) -> None:
             raise ValueError
 
+        def format_status(self, status: ServerStatus) -> ServerStatus:
+            return status.show_arguments()
+
     async def main(node: ProcessNode, world: World) -> None:
         nonlocal asked
         asked = 0
@@ -245,6 +248,9 @@ def test_a_report_comes_whatever_the_users_own_texts_do(play: Play, caplog: pyte
 
         def fail(self, value: object) -> None:
             raise Mute
+
+        def format_status(self, status: ServerStatus) -> ServerStatus:
+            return status.show_arguments()
 
     async def main(node: ProcessNode, world: World) -> None:
         await crashed(node, Odd, Odd.fail, Unspeakable())

@@ -1,0 +1,124 @@
+"""The record of a crash has no value of an argument, in any kind of process."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from quorate import Durable, GenServer, GenStatem, RemoteError, Singleton, Supervisor, child, reentrant
+from quorate.jepsen_like import Simulation, simulate
+
+SECRET = "hunter2"
+
+
+class Server(GenServer):
+    def login(self, user, password=""):
+        raise ValueError("refused")
+
+    @reentrant
+    async def login_slowly(self, password):
+        await asyncio.sleep(0.1)
+        raise ValueError("refused")
+
+    async def items(self, password):
+        yield 1
+        raise ValueError("refused")
+
+    def later(self, password):
+        self.continue_with(password)
+
+    def handle_info(self, message):
+        raise ValueError("refused")
+
+
+class Hiding(Server):
+    def format_status(self, status):
+        return status.hide("key")
+
+
+class Showing(Server):
+    def format_status(self, status):
+        return status.show_arguments()
+
+
+class Machine(GenStatem[str]):
+    def __init__(self):
+        self.goto("open")
+
+    def later(self, password):
+        self.next_event(self.login, password)
+
+    def login(self, password):
+        raise ValueError("refused")
+
+
+class Plain(Singleton[None]):
+    def login(self, password):
+        raise ValueError("refused")
+
+
+class Account(Durable):
+    def login(self, password):
+        raise ValueError("refused")
+
+    async def later(self, password):
+        await self.set_reminder(Account.login, password, after_s=0.1, name="renewal")
+
+
+async def body(self, password):
+    await asyncio.sleep(0.1)
+    raise ValueError("refused")
+
+
+def call(kind, method, *args, **kwargs):
+    async def act(node):
+        ref = node.entity(kind, "a") if issubclass(kind, Singleton) else await node.start(kind)
+        await ref.call(getattr(kind, method), *args, **kwargs)
+
+    return act
+
+
+async def send(node):
+    node.send((await node.start(Server)).pid, ("login", SECRET))
+
+
+async def stream(node):
+    async for _ in (await node.start(Server)).stream(Server.items, SECRET):
+        pass
+
+
+def log_of(act, caplog):
+    async def main():
+        async with Simulation(seed=1, nodes=1, exports=[Plain, Account]) as sim:
+            with suppress(RemoteError):
+                await sim.start("n1", act(await sim.up("n1")))
+            await sim.run_for(1)
+
+    simulate(main)
+    return caplog.text + str([vars(record) for record in caplog.records])
+
+
+@pytest.mark.parametrize(
+    ("act", "shown"),
+    [
+        (call(Server, "login", SECRET, password=SECRET), "login(<str>, password=<str>)"),
+        (call(Hiding, "login", SECRET), "login(<str>)"),
+        (call(Server, "login_slowly", SECRET), "login_slowly(<str>)"),
+        (call(Server, "later", SECRET), "handle_continue"),
+        (call(Machine, "later", SECRET), "Machine.login(<str>)"),
+        (call(Plain, "login", SECRET), "login(<str>)"),
+        (call(Account, "login", SECRET), "login(<str>)"),
+        (call(Account, "later", SECRET), "'renewal', which calls login"),
+        (lambda node: node.entity(Account, "a").once("k").call(Account.login, SECRET), "message: login"),
+        (lambda node: node.start(Supervisor, [child(body, SECRET)]), "stops its children"),
+        (send, "<tuple>"),
+        (stream, "message: items"),
+    ],
+)
+def test_a_crash_shows_what_was_called_but_no_value(act, shown, caplog):
+    text = log_of(act, caplog)
+    assert shown in text and SECRET not in text
+
+
+def test_a_server_can_ask_for_the_values(caplog):
+    assert f"login({SECRET!r})" in log_of(call(Showing, "login", SECRET), caplog)
