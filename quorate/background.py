@@ -200,9 +200,13 @@ class BackgroundNode(SyncClient):
             if self._stopped or (caller is not None and caller.node.listed):
                 return
             _Termination.include(self)
-            self._threads[os.getpid()] = NodeThread(Node(**self._options), self._drain_s)
+            self._run(Node(**self._options))
         if caller is not None:
             caller.stop()
+
+    def _run(self, node: Node) -> None:
+        self._threads[os.getpid()] = NodeThread(node, self._drain_s)
+        launchers.before_abrupt_exit(self.stop)  # only now, so that the application's own hooks come first
 
     def _here(self) -> NodeThread:
         with self._lock:
@@ -214,7 +218,7 @@ class BackgroundNode(SyncClient):
                         "the module uses its node when it is imported, which each runner would repeat, so nothing was "
                         'sent. Put that into a function, or under `if __name__ == "__main__":`'
                     )
-                self._threads[os.getpid()] = NodeThread(_caller(self._options), self._drain_s)
+                self._run(_caller(self._options))
             return self._threads[os.getpid()]
 
     def _opened(self, timeout_s: float) -> NodeThread:

@@ -51,6 +51,13 @@ def when_serving(callback: Callable[[], None]) -> None:
         signals.worker_ready.connect(lambda **_: callback(), weak=False)
 
 
+def before_abrupt_exit(callback: Callable[[], None]) -> None:
+    """Call back when this process ends as a child of Celery's pool, which runs no exit hooks."""
+    if signals := sys.modules.get("celery.signals"):
+        process = os.getpid()
+        signals.worker_process_shutdown.connect(lambda **_: os.getpid() == process and callback(), weak=False)
+
+
 def _in_gunicorn_worker(callback: Callable[[], None]) -> None:
     """If gunicorn has made this fork, call back when the worker has its user and its signal handlers."""
     forker = next((frame for frame in _stack() if frame.f_globals is not globals()), None)

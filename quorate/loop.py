@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.real import occupy_standard_descriptors
 
 T = TypeVar("T")
 
@@ -17,6 +18,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
         import uvloop
     except ImportError:
         return None
+    occupy_standard_descriptors()
     return uvloop.new_event_loop
 
 

@@ -520,3 +520,10 @@ def load_time_zone(key: str) -> ZoneInfo:
         return ZoneInfo(key)
     except (KeyError, ValueError, OSError) as error:
         raise ValueError(f"this node lacks the time zone {key!r}; install or update tzdata") from error
+
+
+def occupy_standard_descriptors() -> None:
+    """libuv aborts the process when it closes a descriptor below 3. One is free in daemons, and in Celery's embedded beat."""
+    while (fd := os.open(os.devnull, os.O_RDWR)) < 3:
+        os.set_inheritable(fd, True)
+    os.close(fd)

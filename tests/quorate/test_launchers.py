@@ -181,6 +181,7 @@ def test_a_celery_worker_owns_and_its_pool_calls(tmp_path: Path) -> None:
     tasks = """
 import celery.signals
 app = celery.Celery("app", broker="memory://")
+celery.signals.worker_process_shutdown.connect(lambda **_: say("last call", place.call(Place.process_id)), weak=False)
 say("owns at import:", cluster.owns)
 
 @app.task
@@ -195,6 +196,8 @@ def send(**_):
     (tmp_path / "app.py").write_text(APP + tasks)
     with running("python -m celery -A app worker -c 1 --max-tasks-per-child 1", tmp_path) as worker:
         assert worker.says(r"child (\d+ \w+)", 2) == [f"{worker.process.pid} False"] * 2
+        worker.says(r"last call \d+")
+        assert "has died" not in worker.output()
         worker.terminate()
         assert "owns at import: False" in worker.output() and "handed over" in worker.output()
 
@@ -254,3 +257,14 @@ def test_the_django_example_runs_its_job_and_counts_in_each_worker(tmp_path: Pat
         counts = [int(count) for count, _ in visits]
         assert counts == sorted(set(counts))
         assert server.terminate() == 0
+
+
+@pytest.mark.long
+def test_a_node_closes_in_a_process_without_a_standard_input(tmp_path: Path) -> None:
+    """Celery's embedded beat is such a process."""
+    script = (
+        "import os, quorate\nos.close(0)\nwith quorate.start(store='sqlite://q.db') as node: node.ready()"
+    )
+    (tmp_path / "app.py").write_text(script)
+    with running("python app.py", tmp_path) as program:
+        assert program.process.wait(PATIENCE_S) == 0
