@@ -6,30 +6,37 @@ bucket. When a bucket has `ROWS_LIMIT` rows, the next change *folds* them into i
 
     <state><bucket>          parts and their values
     <state><bucket>/<part>   a row: `SET` and the value, or `DELETED`
+    <state>@<part>           a kept reply that is stored apart: `APART`, then the part and its value
 
 Rows are version 2 of this format. They are invalid msgpack, so a node that knows only version 1 refuses their state, and never
 misreads it.
+
+Kept replies may be much larger than their state. If they make a change too large, they are first moved out of its buckets. Their
+records are version 3, which earlier nodes refuse in the same way.
 
 Invariants:
 
 * Only a bucket of at least `LARGE_BYTES` has rows, and it is rewritten only by a fold.
 * A bucket and its rows have at least one part.
+* A reply that is stored apart is in no bucket.
 """
 
 from collections.abc import Iterable, Sequence
 
-from quorate.consensus import KEY_LIMIT_BYTES, VALUE_LIMIT_BYTES, Delete, KeyValue, Op, Put
+from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, VALUE_LIMIT_BYTES, Delete, KeyValue, Op, Put
 from quorate.core import DecodeError, TooLarge, pack, unpack
 from quorate.hashing import hash64
 
 from .port import Changes
 
-VERSION = 2
+ROWS_VERSION, VERSION = 2, 3
 BUCKETS = 64  # another number would lose parts
 LARGE_BYTES = 1024  # a smaller bucket costs no more than a row
 ROWS_LIMIT = 32
 ROW = b"\xc1"
 SET, DELETED = ROW + b"\2=", ROW + b"\2-"
+APART = ROW + b"\3@"
+REPLY = b"\0once"  # begins the parts of `objects/kept_replies.py`
 
 Touched = dict[bytes, dict[bytes, bytes | None]]
 """Changes by the key of their bucket."""
@@ -56,6 +63,9 @@ def parts_in(records: Iterable[KeyValue]) -> dict[bytes, bytes]:
             parts[record.key[start:]] = data[len(SET) :]
         elif data == DELETED:
             parts.pop(record.key[start:], None)
+        elif data.startswith(APART):
+            part, value = unpack(data[len(APART) :])
+            parts[part] = value
         else:
             raise DecodeError("the state was stored by a later version of Quorate; upgrade this node")
     return parts
@@ -97,6 +107,24 @@ def as_rows(path: bytes, records: Sequence[KeyValue], changes: Changes) -> list[
     if None in changes.values() and parts_in(records).keys() <= changes.keys():
         return None
     return list(map(Put, rows, rows.values()))
+
+
+def apart_key(state: bytes, part: bytes) -> bytes:
+    return b"%s%c%s" % (state, BUCKETS, part)
+
+
+def apart(state: bytes, part: bytes, value: bytes | None) -> Op:
+    """The operation that changes a reply in a record of its own."""
+    key = apart_key(state, part)
+    return Delete(key) if value is None else Put(key, APART + pack([part, value]))
+
+
+def without_replies(path: bytes, records: Sequence[KeyValue]) -> list[Op]:
+    """The operations that move as many replies out of a bucket as one transaction can. Empty if it has none."""
+    replies = [one for one in parts_in(records).items() if one[0].startswith(REPLY)]
+    some = dict(replies[: OPS_LIMIT - 1 - len(records)])
+    puts = [apart(path[:-1], part, value) for part, value in some.items()]
+    return puts and puts + rewritten(path, records, dict.fromkeys(some))
 
 
 def too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:

@@ -13,14 +13,16 @@ A change is computed from this node's copy, and its only guard is that the head 
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from functools import partial
 
 from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, KeyValue, Op, Put, Store, unchanged
-from quorate.core import QuorateError, TooLarge
+from quorate.core import QuorateError, TooLarge, slices
 from quorate.registry.records.keys import PARTS, sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import buckets
-from .buckets import BUCKETS, LARGE_BYTES, ROW, ROWS_LIMIT, Touched
+from .buckets import APART, BUCKETS, LARGE_BYTES, REPLY, ROW, ROWS_LIMIT, Touched
 from .guarded import Guarded, commit_all
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
@@ -29,6 +31,10 @@ REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
 REMINDERS = (
     b"r"  # begins their owners. They get no rows, because an old node would silently deliver none of them
 )
+REPLY_BYTES = len(REPLY)
+
+Step = tuple[list[Op], bool]
+"""The operations of one transaction, and whether it is the last."""
 
 
 class CoordinationStates:
@@ -61,13 +67,13 @@ class CoordinationStates:
             yield [state[len(head) + 2 :] for state in states]
             if len(records) < KEYS_AT_ONCE:
                 return
-            after = states[-1] + bytes([BUCKETS])
+            after = states[-1] + bytes([BUCKETS + 1])
             await asyncio.sleep(0)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         """See `StateStore`."""
         changes: list[Guarded | None] = []
-        room_bytes, all_new = REWRITTEN_BYTES, self.readable() >= buckets.VERSION
+        room_bytes, all_new = REWRITTEN_BYTES, self.readable() >= buckets.ROWS_VERSION
         for write in writes:
             change = self._guarded(write, all_new=all_new) if room_bytes > 0 else None
             changes.append(change)
@@ -88,33 +94,56 @@ class CoordinationStates:
         ops: list[Op] = []
         keeps_head = all_new
         for key, changes in write.states.items():
+            touched, apart = self._placed(head + sized(key), changes)
             try:
-                own, only_replaces = self._changed(buckets.by_bucket(head + sized(key), changes), rows=True)
+                own, only_replaces = self._changed(touched, rows=True)
             except QuorateError:
                 return None
-            ops += own
-            keeps_head &= only_replaces
+            ops += own + apart
+            keeps_head &= only_replaces and not apart
         if not keeps_head:
             ops.append(Put(head, text))
         return Guarded(unchanged(head, item.mod_revision), ops)
 
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
+        if not changes:
+            await self._write(owner, key, fence, None)
+            return
+        state = _head(owner) + sized(key)
+        step = partial(self._next_step, state, changes, rows=not owner.startswith(REMINDERS))
+        try:
+            await self._write(owner, key, fence, step)
+        except TooLarge:
+            if self.readable() < buckets.VERSION or owner.startswith(REMINDERS):
+                raise
+            await self._write(
+                owner, key, fence, partial(self._move_replies, list(buckets.by_bucket(state, changes)))
+            )
+            await self._write(owner, key, fence, partial(step, cleared=True))
+        # These may be too many for one transaction. They go last, because a reply that is kept for longer does no harm.
+        async for some in slices(changes.items(), OPS_LIMIT - 1):
+            if deleted := {
+                part: value for part, value in some if value is None and self._is_apart(state, part)
+            }:
+                await self._write(owner, key, fence, partial(self._delete_replies, state, deleted))
+
+    async def _write(self, owner: bytes, key: bytes, fence: Fence, step: Callable[[], Step] | None) -> None:
+        """Store the fence, and make steps until one is the last. Each is computed from a copy that has the present head."""
         head = _head(owner)
-        touched = buckets.by_bucket(head + sized(key), changes)
         item = self._store.peek(head).value
         fresh = False  # whether `item` is from the store itself, not from this node's copy
         while True:
             last = fence_in(item)
             # Without a fence, the owner was deleted.
-            refused = bool(changes) if last is None else last > fence
+            refused = step is not None if last is None else last > fence
             if refused and fresh:
                 raise stale(self, fence)
             then: list[Op] = []  # with a refusal, the transaction only checks this node's copy
-            whole = not changes
+            whole = step is None
             if not refused:
                 then.append(Put(head, fence.text().encode()))
-                if changes and owner not in self._in_doubt and item == self._store.peek(head).value:
-                    ops, whole = self._next_step(touched, rows=not owner.startswith(REMINDERS))
+                if step and owner not in self._in_doubt and item == self._store.peek(head).value:
+                    ops, whole = step()
                     then += ops
             guard = unchanged(head, item.mod_revision if item else 0)
             try:
@@ -134,6 +163,33 @@ class CoordinationStates:
                     return
             item, fresh = result.results[0] if result.results else item, True
 
+    def _is_apart(self, state: bytes, part: bytes) -> bool:
+        return part.startswith(REPLY) and self._store.peek(buckets.apart_key(state, part)).value is not None
+
+    def _placed(self, state: bytes, changes: Changes, *, cleared: bool = False) -> tuple[Touched, list[Op]]:
+        """The changes of buckets, and the operations for replies that are apart. Once buckets are `cleared`, large replies stay out."""
+        apart: dict[bytes, Op] = {}
+        for part in changes:
+            if part[:REPLY_BYTES] == REPLY and (
+                self._is_apart(state, part) or (cleared and len(changes[part] or b"") >= LARGE_BYTES)
+            ):
+                apart[part] = buckets.apart(state, part, changes[part])
+        if not apart:
+            return buckets.by_bucket(state, changes), []
+        others = {part: value for part, value in changes.items() if part not in apart}
+        return buckets.by_bucket(state, others), list(apart.values())
+
+    def _move_replies(self, paths: list[bytes]) -> Step:
+        """A step that moves replies out of these buckets. Removes those from the list that have none left."""
+        while paths:
+            if ops := buckets.without_replies(paths[-1], self._store.peek_range(paths[-1]).value):
+                return ops, False
+            paths.pop()
+        return [], True
+
+    def _delete_replies(self, state: bytes, deleted: Changes) -> Step:
+        return self._placed(state, deleted)[1], True
+
     def _changed(self, touched: Touched, *, rows: bool) -> tuple[list[Op], bool]:
         """The operations for these changes, and whether they only replace small buckets. Raises `TooLarge`."""
         ops: list[Op] = []
@@ -145,18 +201,21 @@ class CoordinationStates:
                 continue
             only_replaces = False
             records = [] if bucket is None else self._store.peek_range(path).value
-            allowed = rows and bucket is not None and self.readable() >= buckets.VERSION
+            allowed = rows and bucket is not None and self.readable() >= buckets.ROWS_VERSION
             by_rows = buckets.as_rows(path, records, own) if allowed else None
             ops += by_rows or buckets.rewritten(path, records, own)
         return ops, only_replaces
 
-    def _next_step(self, touched: Touched, *, rows: bool) -> tuple[list[Op], bool]:
+    def _next_step(self, state: bytes, changes: Changes, *, rows: bool, cleared: bool = False) -> Step:
         """The operations for these changes, and True. If they may be too many: those that fold a bucket first, and False."""
+        touched, apart = self._placed(state, changes, cleared=cleared)
+        puts = [op for op in apart if isinstance(op, Put)]
         records = {path: len(self._store.peek_range(path).value) or 1 for path in touched}
         parts = sum(map(len, touched.values()))
         rows = rows and parts <= ROWS_LIMIT
-        if sum(records.values()) + (parts if rows else 0) < OPS_LIMIT:
-            return self._changed(touched, rows=rows)[0], True
+        count = sum(records.values())
+        if count + (parts if rows else 0) + len(puts) < OPS_LIMIT or count == len(records):
+            return [*self._changed(touched, rows=rows)[0], *puts], True
         return self._folded(max(records, key=records.__getitem__)), False
 
     def _folded(self, path: bytes) -> list[Op]:
@@ -164,12 +223,16 @@ class CoordinationStates:
         return buckets.rewritten(path, records, {}) if len(records) > 1 else []
 
     async def fold_rows(self) -> bool:
-        """Take all states back to version 1 of their format, whoever owns them. Returns whether any had rows. Raises `StoreError`."""
+        """Take all states back to the `readable` version, whoever owns them. Returns whether any had a later one. Raises `StoreError`."""
         after, found = PARTS, False
         while records := await self._store.page(PARTS, after, KEYS_AT_ONCE):
             after = records[-1].key
             for row in records:
-                if row.value.startswith(ROW):
+                if row.value.startswith(APART):
+                    found = True
+                    with suppress(TooLarge):  # no earlier version can hold this state
+                        await self._put_back(row)
+                elif row.value.startswith(ROW) and self.readable() < buckets.ROWS_VERSION:
                     found = True
                     await self._fold(row)
             await asyncio.sleep(0)
@@ -180,6 +243,20 @@ class CoordinationStates:
         path = row.key[: _end(row.key, len(head)) + 1]
         while (item := self._store.peek(head).value) is not None and (ops := self._folded(path)):
             await self._store.txn([unchanged(head, item.mod_revision)], [Put(head, item.value), *ops])
+
+    async def _put_back(self, reply: KeyValue) -> None:
+        """Move a reply into its bucket. A batch may replace a small bucket without changing the head, so both are guarded."""
+        head = reply.key[: _end(reply.key, len(PARTS))]
+        state, peek = reply.key[: _end(reply.key, len(head))], self._store.peek
+        while (item := peek(head).value) is not None and (found := peek(reply.key).value) is not None:
+            [(path, changes)] = buckets.by_bucket(state, buckets.parts_in([found])).items()
+            records = self._store.peek_range(path).value
+            guards = [
+                unchanged(head, item.mod_revision),
+                unchanged(path, records[0].mod_revision if records else 0),
+            ]
+            ops = [Put(head, item.value), Delete(reply.key), *buckets.rewritten(path, records, changes)]
+            await self._store.txn(guards, ops)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         head = _head(owner)
