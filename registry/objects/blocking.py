@@ -9,7 +9,6 @@ import os
 import sys
 import traceback
 from collections.abc import Callable
-from datetime import datetime
 from inspect import iscoroutinefunction, unwrap
 from typing import Any, NamedTuple
 
@@ -25,7 +24,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, encode_name
 
 from .children import ChildFailed, environment_of
-from .crontab import zone_of
+from .crontab import local_time
 from .schedule import Interrupted, call_job
 from .singleton import Singleton
 
@@ -35,7 +34,7 @@ STATE_BYTES = 1 << 20
 
 
 class Run(NamedTuple):
-    """One call of the function. `at` is None unless it is a job."""
+    """One call of the function. `at` has the time and the zone of a job's run, and is None for a loop."""
 
     location: Location
     name: bytes
@@ -89,7 +88,7 @@ class Worker:
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
 
-    async def run(self, at: datetime | None, *, keep: bool = False) -> None:
+    async def run(self, at: tuple[float, str] | None, *, keep: bool = False) -> None:
         """Call the function. With `keep`, its process stays for the next call. Raises `ChildFailed` and `Interrupted`."""
         server, host = self._server, self._server._quorate_host()
         child = self._child
@@ -97,9 +96,8 @@ class Worker:
             child = self._child = await self._start()
         else:
             self._compare_globals()
-        time = None if at is None else (at.timestamp(), str(at.tzinfo))
         location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
-        run = Run(location, encode_name(server.name), server.fence, host.last_save().data, time)
+        run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at)
         serving = host.children().task(self._serve(child, run))
         try:
             error = await asyncio.shield(serving)
@@ -249,10 +247,7 @@ def _call(function: Callable[..., object], run: Run, parent: ToParent) -> None:
 
     own = Own(name, run.fence, None if run.state is None else codec.decode(run.state, limited=False), save)
     try:
-        if run.at is None:
-            result = function(own)
-        else:
-            result = call_job(function, datetime.fromtimestamp(run.at[0], zone_of(run.at[1])), own)
+        result = function(own) if run.at is None else call_job(function, local_time(*run.at), own)
         require_result(function, result)
     except SystemExit as leaving:
         if leaving.code:

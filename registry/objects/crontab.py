@@ -11,7 +11,7 @@ when the clocks change. It follows Debian's cron, with or without a field for se
 import re
 from bisect import bisect_left
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from difflib import get_close_matches
 from functools import lru_cache
 from math import floor
@@ -105,6 +105,13 @@ def check_expression(expression: str, zone: str) -> None:
 def time_after(expression: str, zone: str, time: float) -> float:
     """The first time of the expression after `time`, in seconds since 1970."""
     return float(Times(_read(expression), zone_of(zone)).after(floor(time)))
+
+
+def local_time(instant: float, zone: str) -> datetime:
+    """The `at` of a run. In the second pass of a repeated hour it has a fixed offset, because `==` and `hash` ignore `fold`."""
+    at = datetime.fromtimestamp(instant, zone_of(zone))
+    offset = at.utcoffset()
+    return at.replace(tzinfo=timezone(offset, at.tzname() or zone)) if at.fold and offset is not None else at
 
 
 def doubt_about(expression: str, zone: str, now: float) -> str | None:

@@ -54,7 +54,9 @@ def job_class(
     async def job(self: Function, at: datetime) -> None:
         if self._quorate_blocks:
             time = at.timestamp()
-            await self._quorate_in_child().run(at, keep=schedule.after(time) <= time + KEEP_S)
+            await self._quorate_in_child().run(
+                (time, schedule.zone), keep=schedule.after(time) <= time + KEEP_S
+            )
         else:
             await call_job(function, at, self)
 

@@ -28,7 +28,7 @@ from quorate.registry.records.job_records import (
 )
 
 from .children import ChildFailed
-from .crontab import zone_of
+from .crontab import local_time
 from .job_machine import ATTEMPTS, JobMachine
 from .schedule import Interrupted, Schedule, Work, awaited_task
 
@@ -169,7 +169,7 @@ class JobRunner:
 
     async def _call(self, run: Run) -> tuple[str, BaseException | None]:
         """Call the job, and return its result. Raises `Interrupted`."""
-        at = datetime.fromtimestamp(run.at, zone_of(self._schedule.zone))
+        at = local_time(run.at, self._schedule.zone)
         limit_s = self._schedule.timeout_s
         patience_s = limit_s or self._schedule.period_at(run.at)
         with awaited_task(self._invoked(at)) as task:
@@ -237,7 +237,7 @@ class JobRunner:
         if before is None or run is None or run.runner is None or after.run == run or before.reset:
             return
         text = "the run of the job %s for %s was interrupted: its singleton or its node %s has ended. %s"
-        facts = self._job.label, datetime.fromtimestamp(run.at, zone_of(self._schedule.zone)), before.node
+        facts = self._job.label, local_time(run.at, self._schedule.zone), before.node
         given_up = after.last is not None and after.last.result == GIVEN_UP and after.run is None
         self._records.count(GIVEN_UP if given_up else INTERRUPTED)
         if given_up:

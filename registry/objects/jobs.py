@@ -56,7 +56,8 @@ def cron(
         @quorate.cron("*/5 * * * *", tz="Europe/Berlin")
         async def report(self, at: datetime) -> None: ...
 
-    `at`, which may be left out, is the time for which it runs.
+    `at`, which may be left out, is the time for which it runs, in the zone `tz`. When clocks go back, the second pass of the
+    repeated hour has a fixed offset instead. So the times of two runs are never equal.
 
     A function runs on one of the nodes that export it, as the singleton `name` (by default "module.function"). If it has a parameter
     `own`, that is as for `only_one`. A plain `def` function runs in a child process. A method runs while its singleton does.

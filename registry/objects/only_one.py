@@ -37,8 +37,11 @@ def only_one(
     A plain `def` function may block. It runs in a child process, which is killed before the lease ends, and its `own` is an `Own`.
 
     If the function raises, it is started again. If it returns, its node stays the owner, and logs a warning; it runs again only
-    when its singleton starts again. With `restart=True` it is called again, after 0.1 to 30 s. `restart=False` says that it is meant to
-    return, so there is no warning.
+    when its singleton starts again. With `restart=True` it is called again, after 0.1 to 30 s. `restart=False` only turns the
+    warning off. The end is not recorded, so the function runs again after each move, failover or deploy. For work that must not be
+    repeated, make a checkpoint at its end, and return immediately if `own.state` has it.
+
+    The name identifies the loop and its checkpoint. The function may be renamed, be moved, or become a job with that `name`.
 
     The decorated function is a `Singleton` class of that name, with the function as its `run`. Raises `TypeError`, and `EncodeError` for
     what cannot be a name.
@@ -88,11 +91,12 @@ async def _run(server: Function, restart: bool | None) -> None:
     if restart is None:
         log.warning(
             "the loop %r has returned. This node stays its owner, so it runs nowhere now. Pass restart=True to only_one to "
-            "start it again, or restart=False if it is meant to end",
+            "start it again, or restart=False to turn this warning off. In any case it runs again after a move, a failover "
+            "or a deploy",
             server.name,
         )
     else:
-        log.info("the loop %r has returned", server.name)
+        log.info("the loop %r has returned. It runs again after a move, a failover or a deploy", server.name)
 
 
 def _retired(server: Function) -> None:
