@@ -40,7 +40,7 @@ from .machine import OVERLAP, Custody, Found, Merge, Refuse, Restart, newer_stat
 class Tenure:
     """`on_end(tenure)` is called when nothing is left of its shard."""
 
-    __slots__ = ("_inquiry", "_keeper", "_parks", "custody", "lease", "record", "shard")
+    __slots__ = ("_first", "_inquiry", "_keeper", "_parks", "custody", "lease", "record", "shard")
 
     def __init__(
         self, keeper: Keeper, lease: Lease, kind: type[Singleton[Any]], on_end: Callable[["Tenure"], object]
@@ -48,6 +48,7 @@ class Tenure:
         self.lease = lease
         self._keeper = keeper
         self._parks = kind._quorate_hands_over
+        self._first: tuple[int, bytes | None] | None = None  # see `last_save`
         self._inquiry: Inquiry | None = None
         policy = policy_of(lease.name)
         self.custody = Custody(lease.site.no_state, self._parks, kind._quorate_reconciles, policy.alone)
@@ -97,7 +98,11 @@ class Tenure:
         data = self._data(checkpoint) if found is None else found.state
         state = decoded[0] if decoded else site.decode_state(data)
         self.custody.begin(found, self.record.revision, self.history())
-        await self.shard.start(state)
+        self._first = self.record.revision, data
+        try:
+            await self.shard.start(state)
+        finally:
+            self._first = None
         if found is None or not self.custody.holds or not self.shard.begun:
             return
         if len(found.state) <= CHECKPOINT_BYTES:
@@ -113,7 +118,9 @@ class Tenure:
         return None if item is None else decode_checkpoint(self.lease.site.codec, item).data
 
     def last_save(self) -> bytes | None:
-        """The last checkpoint, or the large state that stands in for it."""
+        """The last checkpoint, or the large state that stands in for it. During the start, the state that is about to become either."""
+        if self._first is not None and self._first[0] == self.record.revision:
+            return self._first[1]
         interim = self.interim()
         return self._data(self.record.last) if interim is None else interim.data
 

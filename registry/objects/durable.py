@@ -15,6 +15,8 @@ from quorate.core import (
     CalleeExited,
     CallRejected,
     Exit,
+    From,
+    QuorateError,
     TooLarge,
     call_method,
     current_log,
@@ -27,7 +29,8 @@ from quorate.registry.logs import LOGGER
 from quorate.registry.routing.once import ONCE
 from quorate.registry.states.owned import Pending
 
-from .kept_replies import KeptReplies
+from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
+from .kept_replies import KeptReplies, KeyedCaller
 from .reminders import Unsaved
 from .singleton import LastSave, Singleton
 from .stored_state import CURRENT_MESSAGE, SAVE_S, Message, StoredState, without_views
@@ -69,6 +72,8 @@ class Durable(Singleton[Any]):
       to leave the state whole at each `await`. Call `await self.state.save()` before an effect elsewhere that needs the state durable.
     * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
       again from the store.
+    * If the class was a `Singleton`, `take_over` gets its last checkpoint once. Copy it into `state` there.
+    * If `retire` drops changes of other code, the other calls in progress raise `CalleeExited`. Those with a key are repeated.
     """
 
     once_for_s: ClassVar[float] = 86_400.0
@@ -77,6 +82,7 @@ class Durable(Singleton[Any]):
     once_limit: ClassVar[int] = 100_000
     """While an object keeps so many keys, it refuses calls with new ones."""
 
+    _quorate_checkpoints: ClassVar[bool] = False  # see `makes_checkpoints`
     _quorate_stored: StoredState | None = None
     _quorate_kept: KeptReplies | None = None
 
@@ -84,6 +90,7 @@ class Durable(Singleton[Any]):
         super().__init_subclass__(**kwargs)
         cls._quorate_starts_plainly = False
         cls._quorate_checkpoint_version = 0  # `state_version` is that of `state`
+        cls._quorate_checkpoints = makes_checkpoints(cls)
         for setting in ("once_for_s", "once_limit"):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
@@ -100,6 +107,20 @@ class Durable(Singleton[Any]):
             )
         return self._quorate_stored
 
+    def _quorate_caller(self) -> From[Any]:
+        caller, message = super()._quorate_caller(), CURRENT_MESSAGE.get()
+        if message is None or not caller._request.method.endswith(ONCE):
+            return caller
+        return KeyedCaller(caller, message, self.state._codec)
+
+    async def checkpoint(self, state: Any) -> None:
+        """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
+        stored = self._quorate_stored
+        if state is not None and stored is not None and (mark_of(stored) or not self._quorate_checkpoints):
+            self._quorate_host().states(self.fence)  # raises `ClaimLost`
+            await before_own_checkpoint(stored, state)
+        await super().checkpoint(state)
+
     def _quorate_saved_at(self) -> float | None:
         return None if self._quorate_stored is None else self._quorate_stored._saved_at
 
@@ -109,6 +130,15 @@ class Durable(Singleton[Any]):
                 "a call with a key cannot retire its object, because that would delete its reply, and a repetition would run "
                 "again. Retire later, by a reminder: self.set_reminder(self.close, after_s=self.once_for_s)"
             )
+
+    async def _quorate_retire(self) -> None:
+        host = self._quorate_host("retire")
+        self.state._begin_retirement(host.not_retiring)
+        try:
+            await super()._quorate_retire()
+        except QuorateError:
+            self.state._call_off_retirement()
+            raise
 
     def _quorate_retired(self) -> None:
         if self._quorate_stored is not None:
@@ -126,6 +156,7 @@ class Durable(Singleton[Any]):
             process.lost_change,
         )
         await stored._load()
+        takes_back = self._quorate_stored is not None and self._quorate_hands_over
         self._quorate_stored = stored
         if self._quorate_kept is not None:
             self._quorate_kept = None
@@ -133,8 +164,11 @@ class Durable(Singleton[Any]):
             await self._quorate_keep_replies().load()
 
         async def begin() -> None:
+            take_over, conversion = super(Durable, self)._quorate_take_over, None
+            if state is not None and unmarked(state) is not None and not takes_back:
+                conversion = Conversion(self, stored, has_own=self._quorate_checkpoints)
             await self._quorate_upgrade(stored)
-            await super(Durable, self)._quorate_take_over(state)
+            await (take_over(state) if conversion is None else conversion.take_over(state, take_over))
 
         await _saved(stored, begin())
 
@@ -162,6 +196,8 @@ class Durable(Singleton[Any]):
             nonlocal save_at, waits
             state._changing.pop(message, None)
             copy = without_views(item)
+            if state._retirement is not None:
+                await state._require_kept(message)
             if resumes and state._begin_life(self.fence):
                 waits = True  # a life that a crash has lost would look like a deletion
             if waits:
@@ -202,10 +238,13 @@ class Durable(Singleton[Any]):
         stored._close()
         if stored._owned.lasts() and stored._failure is None:  # otherwise no caller was told of these changes
             await stored._saved()
+            if self._quorate_hands_over and state is not None and mark_of(stored):
+                await before_own_checkpoint(stored, state)
         if self.state_version and not self._quorate_host().key:
             # A singleton's version moves with it, so that a node with an older class can refuse the move.
             if type(state) is LastSave:
-                state = unmarked(state.decoded(self))
+                versioned = Versioned(verbatim(state.data), self.state_version)
+                return LastSave(stored._codec.encode(versioned, limited=False))
             return Versioned(state, self.state_version)
         return state
 
@@ -374,8 +413,11 @@ async def _saved(
         raise
     finally:
         state._end(message, completed=replies)
+        retires = state._retirement is not None
         try:
             if replies:
                 await (save or state._saved)()
         except told as error:
             raise _unsaved(error, told) from error
+        if replies and retires:
+            await state._require_kept(message)

@@ -12,24 +12,50 @@ from contextlib import contextmanager
 from functools import partial
 from heapq import heappop, heappush
 from struct import Struct
+from typing import Any
 
-from quorate.core import CallRejected, Exit, Pid, encode_value, slices
+from quorate.core import CallerError, CallRejected, Codec, Exit, From, Pid, encode_value, slices
 from quorate.core.goals import reachable
 from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
-from quorate.core.servers.replies import LATER, for_the_caller
+from quorate.core.servers.replies import LATER, as_raised_in_caller, for_the_caller
 from quorate.core.values.pid import NO_REPLY
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
+from quorate.registry.states.buckets import REPLY
 
 from .stored_state import AT_ONCE, CURRENT_MESSAGE, Message, StoredState
 
-ROW = b"once"  # in the table without a name
+ROW = REPLY[1:]  # in the table without a name
 HEAD = Struct(f">dh{DIGEST_BYTES}s")
 EXPIRED_AT_ONCE = 2  # more than a call adds
 BYTES_A_KEY, LEAST_BYTES = 160, 16 * 1024 * 1024  # what the replies may take together
 NEARLY_FULL = 0.8
 
 Answer = tuple[int, bytes]
+
+
+class KeyedCaller(From[Any]):
+    """The caller of a call with a key. Its first reply takes the place of the method's result, so it is saved with the changes."""
+
+    __slots__ = ("_codec", "_message")
+
+    def __init__(self, caller: From[Any], message: Message, codec: Codec) -> None:
+        super().__init__(caller._cell, caller._request)
+        self._message = message
+        self._codec = codec
+
+    @property
+    def waiting(self) -> bool:
+        return self._message.answer is None and not self._message.over
+
+    def reply(self, value: Any) -> None:
+        if self.waiting:
+            self._message.answer = encode_value(self._codec, value)
+
+    def fail(self, error: Exception) -> None:
+        told = as_raised_in_caller(CallerError(error).error)  # raises `TypeError` for any other value
+        if self.waiting:
+            self._message.answer = encode_failure(self._codec, told)
 
 
 class KeptReplies:
@@ -124,13 +150,17 @@ class KeptReplies:
         message.before_write, self._running[row] = partial(keep, BEGUN, b""), None
         try:
             result = await run()
+            if message.answer is not None:
+                return keep(*message.answer)
             if result is LATER:
                 raise TypeError(
                     "a call with a key cannot reply later, because its reply is saved with its changes"
                 )
             return keep(*encode_value(state._codec, result))
         except Exit as end:
-            if end.reply is NO_REPLY:
+            if message.answer is not None:
+                end.reply = keep(*message.answer)
+            elif end.reply is NO_REPLY:
                 keep(BEGUN, b"")
             else:
                 end.reply = keep(*encode_value(state._codec, end.reply))
@@ -140,7 +170,7 @@ class KeptReplies:
         except BaseException as error:
             if (told := for_the_caller(method, error)) is None:
                 raise
-            return keep(*encode_failure(state._codec, told))
+            return keep(*(message.answer or encode_failure(state._codec, told)))
         finally:
             message.before_write = None
             if (waited := self._running.pop(row)) is not None:

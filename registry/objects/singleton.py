@@ -99,6 +99,8 @@ class HostServices(Protocol):
 
     async def retire(self, fence: int) -> None: ...
 
+    async def not_retiring(self) -> None: ...
+
     def job_records(self) -> Records: ...
 
     def ref(self) -> Ref[Any]: ...
@@ -380,6 +382,9 @@ class Singleton(GenServer, Generic[State]):
         and `OutcomeUnknown`. Cancelling the caller does not undo it. In a call with a key, it raises `RuntimeError`.
         """
         self._quorate_may_retire()
+        await self._quorate_retire()
+
+    async def _quorate_retire(self) -> None:
         await self._quorate_host("retire").retire(self.fence)
 
     def _quorate_host(self, to: str = "start") -> HostServices:
@@ -517,7 +522,7 @@ def _message(server: Singleton[Any], message: object) -> object:
 
 
 async def _delete(server: Singleton[Any]) -> bool:
-    await server._quorate_host().retire(server.fence)
+    await server._quorate_retire()
     return True
 
 

@@ -6,15 +6,16 @@ returns a copy, and what is in memory is what will be stored.
 
 from asyncio import Event, Future, get_running_loop
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NoReturn
 
-from quorate.core import Clock, Codec, QuorateError, Timer, slices
+from quorate.core import CalleeExited, CallRejected, Clock, Codec, QuorateError, Timer, slices
 from quorate.core.goals import reachable
+from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.owned import Loaded, Owned, Save
@@ -37,6 +38,16 @@ class Message:
     stalled: bool = False  # its `def` method has returned a coroutine, which has not begun, and may never
     over: bool = False
     before_write: Callable[[], object] | None = None  # called if its changes are saved before it is over
+    retires: bool = False  # it has called `retire`, so it knows that its changes are dropped
+    answer: tuple[int, bytes] | None = None  # see `KeyedCaller`
+
+
+@dataclass(slots=True)
+class Retirement:
+    """A call of `retire`. It `drops` changes if other code had unsaved ones then, or has made any since."""
+
+    decided: Callable[[], Awaitable[None]]  # waits until it has succeeded or failed
+    drops: bool = False
 
 
 Written = Callable[[Exception | None], object]
@@ -193,6 +204,7 @@ class StoredState:
         self._closed = False
         self._timer: Timer | None = None
         self._changing: dict[Message, None] = {}  # messages in progress that have unsaved changes
+        self._retirement: Retirement | None = None
         self._retired: ClaimLost | None = None  # nothing is saved any more
 
     def __getitem__(self, name: str) -> Any:
@@ -261,7 +273,10 @@ class StoredState:
         Raises `TooLarge` and `StaleFence`; after those, nothing more can be saved, and the process crashes. Raises `ClaimLost`, also after `retire`;
         and `RuntimeError` if a message has crashed or was cancelled with unsaved changes, so that the object is about to stop.
         """
+        retirement = self._retirement
         await self._saved()
+        if retirement is not None:
+            await retirement.decided()
         if self._retired is not None:
             raise self._retired
 
@@ -318,6 +333,37 @@ class StoredState:
         """Make a change that belongs to no message. It is saved with the next write."""
         self._set(part, data)
         self._unsaved[part] = data
+
+    async def _save_apart(self, part: bytes, data: bytes) -> None:
+        """Save one part now, without the changes of a message in progress."""
+        changes, self._first = {**self._first, part: data}, {}
+        for changed, value in changes.items():
+            self._set(changed, value)
+            self._unsaved.pop(changed, None)
+        self._saving = Save(self._key, self._token, changes, self._write_ended)
+        self._owned.save(self._saving)
+        await self._written()
+
+    def _begin_retirement(self, decided: Callable[[], Awaitable[None]]) -> None:
+        if (message := _message_in_progress()) is not None:
+            message.retires = True
+        self._retirement = self._retirement or Retirement(decided)
+        self._retirement.drops |= not all(one.retires for one in self._changing)
+
+    def _call_off_retirement(self) -> None:
+        if self._retired is None:
+            self._retirement = None
+
+    async def _require_kept(self, message: Message) -> None:
+        """Fail a message whose reply may depend on changes that `retire` drops. The process goes on, for the one that retires."""
+        if self._retirement is not None and self._retirement.drops and not message.retires:
+            await self._retirement.decided()
+            if self._retired is not None:
+                text = (
+                    f"{self._retired.name!r} was retired or deleted while it handled the call, so the changes of its state "
+                    "are dropped. Other effects of the call may have happened. If it is an entity, call again to start a new one"
+                )
+                raise CallRejected(CalleeExited(text, DELETED))
 
     def _version(self) -> int | None:
         """None if nothing is stored."""
@@ -442,6 +488,8 @@ class StoredState:
         message = _message_in_progress()
         if (copies := self._copies.get(message)) is not None:
             copies.assigned(part, value)
+        if self._retirement is not None and (message is None or not message.retires):
+            self._retirement.drops = True
         if self._set(part, data):
             self._unsaved[part] = data
             if message is not None:

@@ -19,6 +19,7 @@ KINDS = ("singleton", "partitioned", "entity")
 CLIENT, FIRST, SECOND, THIRD = "store", "first", "second", "third"
 WORKERS = (FIRST, SECOND, THIRD)
 CALL_S = 90.0
+DEPLOYS = ("rolling", "stopped", "killed")
 STORE = "raft"  # see `conftest.py`
 
 
@@ -74,6 +75,18 @@ class Stage:
             await self.sim.up(node)
             await self.sim.start(node, self.sim.node(node).ready(timeout_s=CALL_S))
         await self.sim.run_for(1)
+
+    async def deploy(self, how):
+        """Restart the first two workers with the subjects' present classes: "rolling", "stopped" together, or "killed"."""
+        self.export()
+        for workers in [(FIRST,), (SECOND,)] if how == "rolling" else [(FIRST, SECOND)]:
+            if how == "killed":
+                for worker in workers:
+                    self.sim.kill(worker)
+            else:
+                await asyncio.gather(*map(self.sim.stop, workers))
+            await self.start(*workers)
+        await self.sim.run_for(5)
 
     def cut_from_store(self, worker):
         if self.sim.has_database:

@@ -1,0 +1,167 @@
+"""A deploy gives a class another base, and two more starts follow. An old checkpoint reaches a `Durable` once."""
+
+import pytest
+
+import quorate
+
+from .probes import DurableProbe, Probe
+from .stage import DEPLOYS, on_stage
+from .test_state import case
+
+
+class Checkpoints(Probe):
+    hand_over = quorate.Singleton.hand_over
+
+
+class Converts(DurableProbe):
+    def take_over(self, state):
+        if state is not None:
+            self.state["words"] = state
+
+    def clear(self):
+        del self.state["words"]
+
+
+class ConvertsWithVersion(Converts):
+    state_version = 1
+
+
+class ConvertsWithOldMethod(Converts):
+    async def unused(self):
+        await self.checkpoint([])
+
+
+class ConvertsInSteps(Converts):
+    """Fails once, after it has saved a part of the copy."""
+
+    async def take_over(self, state):
+        if state is not None and "begun" not in self.state:
+            self.state["begun"] = True
+            await self.state.save()
+            raise OSError("the tool has failed")
+        super().take_over(state)
+
+
+class Forgets(DurableProbe):
+    take_over = quorate.Singleton.take_over
+
+
+class KeepsBoth(Checkpoints, quorate.Durable):
+    def _put(self, word):
+        super()._put(word)
+        self.state["last"] = word
+
+
+async def commit(probe):
+    await probe.checkpoint(probe.words)
+
+
+class KeepsBothByHelper(KeepsBoth):
+    async def _commit(self):
+        await commit(self)
+
+
+def rebase(stage, style):
+    for one in stage.subjects:
+        kept = {name: getattr(one.cls, name) for name in ("partitioned", "__module__", "__qualname__")}
+        one.cls = type(style.__name__, (style,), kept)
+
+
+async def two_more_starts(stage, words):
+    for how in ("killed", "rolling"):
+        await stage.tell("save", how)
+        await stage.deploy(how)
+        words = [*words, how]
+        assert await stage.ask("read") == stage.all_are(words)
+
+
+@pytest.mark.parametrize(
+    ("style", "how"),
+    [
+        case(style, how, quick=style is Converts and how == "rolling")
+        for style in (Converts, ConvertsWithVersion, ConvertsWithOldMethod, KeepsBoth)
+        for how in DEPLOYS
+    ],
+)
+@on_stage(Probe, Checkpoints)
+async def test_a_singleton_becomes_durable(stage, style, how):
+    await stage.tell("save", "old")
+    rebase(stage, style)
+    await stage.deploy(how)
+    await two_more_starts(stage, ["old"])
+
+
+@on_stage(Probe)
+async def test_a_state_that_was_handed_over_does_not_return_to_an_emptied_one(stage):
+    await stage.tell("save", "old")
+    await stage.tell("note", "handed")
+    rebase(stage, Converts)
+    await stage.deploy("rolling")
+    assert await stage.ask("read") == stage.all_are(["old", "handed"])
+    await stage.tell("clear")
+    await stage.deploy("killed")
+    assert await stage.ask("read") == stage.all_are([])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", [Forgets, ConvertsInSteps])
+@on_stage(Probe)
+async def test_the_checkpoint_waits_until_take_over_has_copied_it(stage, first):
+    await stage.tell("save", "old")
+    for style in (first, Converts):
+        rebase(stage, style)
+        await stage.deploy("stopped")
+        await stage.ask("read")
+    await two_more_starts(stage, ["old"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("writes", [False, True])
+@on_stage(Probe)
+async def test_after_a_rollback_only_a_new_checkpoint_is_passed(stage, writes, caplog):
+    await stage.tell("save", "old")
+    rebase(stage, Converts)
+    await stage.deploy("stopped")
+    await stage.tell("save", "new")
+    rebase(stage, Probe)
+    await stage.deploy("stopped")
+    await (stage.tell("save", "back") if writes else stage.tell("read"))
+    rebase(stage, Converts)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, ["old", "back" if writes else "new"])
+    assert ("has run as a Singleton again" in caplog.text) == writes
+
+
+class LeavesNoMark(DurableProbe):
+    """Stores what a conversion by release 0.3 has left: a checkpoint, and a later state."""
+
+    async def _commit(self):
+        await self.checkpoint(["stale"])
+
+
+@on_stage(LeavesNoMark)
+async def test_a_state_without_a_mark_counts_as_converted(stage, caplog):
+    await stage.tell("save", "old")
+    rebase(stage, Converts)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, ["old"])
+    assert caplog.text.count("counts as copied") == len(stage.subjects)
+
+
+@on_stage(KeepsBoth, KeepsBothByHelper)
+async def test_a_durable_gets_its_own_checkpoint_at_each_start(stage):
+    await two_more_starts(stage, [])
+    await stage.deploy("killed")
+    assert await stage.ask("read") == stage.all_are(["killed", "rolling"])
+
+
+@on_stage(DurableProbe)
+async def test_an_object_that_retires_as_a_singleton_leaves_no_durable_state(stage):
+    await stage.tell("save", "old")
+    rebase(stage, Probe)
+    await stage.deploy("stopped")
+    await stage.tell("close")
+    await stage.sim.run_for(2)
+    rebase(stage, DurableProbe)
+    await stage.deploy("stopped")
+    assert await stage.ask("read") == stage.all_are([])
