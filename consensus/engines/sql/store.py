@@ -128,6 +128,12 @@ class SqlStore(StoreClient):
 
     # The Store port
 
+    def awaits_renewal(self, session: int) -> bool:
+        watches = self._stopped is None and self.problem is None
+        return (
+            watches and session in self._follower.beats.silent and self._machine.session(session) is not None
+        )
+
     def leads(self) -> bool:
         return self._leader == self._name and self.session.valid()
 
