@@ -46,7 +46,7 @@ from quorate.core import (
     Runtime,
 )
 from quorate.core.values.address import without_needless_brackets
-from quorate.core.values.passwords import without_password
+from quorate.core.values.passwords import only_scheme
 from quorate.registry.states.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")
@@ -157,7 +157,7 @@ def store_setup(
 
 
 def _shown(store: str | LogDatabase) -> str:
-    return without_password(store) if isinstance(store, str) else store.where
+    return only_scheme(store) if isinstance(store, str) else store.where
 
 
 def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster: Sequence[str]) -> Engine:
@@ -174,7 +174,7 @@ def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster
     etcd = etcd_at(store) if isinstance(store, str) else None
     if isinstance(store, str) and etcd is None and store != "memory":
         raise ConfigError(
-            f"unknown store {without_password(store)!r}: use raft, memory, pysyncobj, or an address such as "
+            f"unknown store {only_scheme(store)!r}: use raft, memory, pysyncobj, or an address such as "
             "etcd://10.0.0.1:2379/name, postgresql://db/app or sqlite://quorate.db"
         )
     if voters or cluster:
