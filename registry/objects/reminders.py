@@ -233,6 +233,11 @@ class Due:
     reminders: "Reminders"
     reminder: Reminder
 
+    def __repr__(self) -> str:
+        return f"{self.reminder.name!r}, which calls {self.reminder.method}"
+
+    _quorate_outline = __repr__  # for crash reports
+
     @property
     def current(self) -> bool:
         """False if the reminder was cancelled or replaced meanwhile."""
