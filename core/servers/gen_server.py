@@ -118,8 +118,12 @@ class GenServer:
             self.waiting.append(caller)
             return caller.later()
 
-        Raises `RuntimeError` if the server is not handling a call or cast. A reply to a cast is discarded.
+        Raises `RuntimeError` if the server is not handling a call or cast. A reply to a cast is discarded. In a call with
+        a key, the reply is saved and sent when the method has returned.
         """
+        return self._quorate_caller()
+
+    def _quorate_caller(self) -> From[Any]:
         return self._quorate_cell.caller_of_current_call()
 
     def reply(self, caller: From[T], value: T) -> None:
