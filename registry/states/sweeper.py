@@ -84,7 +84,7 @@ class Sweeper:
             self._stores.task(self._fold_for_old_members())
 
     async def _fold_for_old_members(self) -> None:
-        """Owners add no rows once they know of such a member. The later rounds find those that were under way then."""
+        """Owners add no later records once they know of such a member. The later rounds find those that were under way then."""
         states, clock = self._stores.reminders, self._stores.clock
         pause_s, due, reported = FOLD_S, 0.0, False
         while self._members is not None:
@@ -99,7 +99,8 @@ class Sweeper:
                     found = await states.fold_rows()
                     if not found and not reported:
                         log.info(
-                            "all stored states are in the format of the second release, and stay so while it runs on a member"
+                            "all stored states are in the format of the %s release, and stay so while it runs on a member",
+                            "second" if states.readable() < buckets.ROWS_VERSION else "third",
                         )
                     reported = not found
                     pause_s = min(4 * pause_s, MAX_FOLD_S)

@@ -160,8 +160,8 @@ MUTANTS = (
     Mutant(
         "a lower fence accepted by the coordination store",
         "states/coordination.py",
-        "bool(changes) if last is None else last > fence",
-        "bool(changes) and last is None",
+        "step is not None if last is None else last > fence",
+        "step is not None and last is None",
         first="states/test_stores.py::test_a_store_refuses_a_lower_fence[coordination]",
     ),
     Mutant(
@@ -230,7 +230,7 @@ MUTANTS = (
     Mutant(
         "rows written for a member that cannot read them",
         "states/coordination.py",
-        " and self.readable() >= buckets.VERSION",
+        " and self.readable() >= buckets.ROWS_VERSION",
         "",
         first="states/test_buckets.py::test_while_a_member_cannot_read_rows_there_are_none",
     ),
