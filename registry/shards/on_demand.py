@@ -13,10 +13,7 @@ from math import inf
 from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart
-from quorate.registry.objects.durable import Durable
-from quorate.registry.records.keys import STORED
 from quorate.registry.routing.messages import DELETE, NO_ENTITY, RECONCILE
-from quorate.registry.states.records import Stored
 
 from .activation import Activation, HandOverTooSlow
 from .by_key import StatesByKey, state_in
@@ -103,13 +100,7 @@ class OnDemand(Keys):
             return True
         if shard.site.stores.has_reminders(shard.lease.name) and await shard.reminders().statuses(key):
             return True
-        return self._may_have_stored() and bool((await shard.stored().load(key).result())[1])
-
-    def _may_have_stored(self) -> bool:
-        """Whether the class is `Durable`, or was."""
-        shard = self.shard
-        stored = Stored.decode(shard.site.store.peek(STORED + shard.lease.name).value)
-        return issubclass(shard.kind, Durable) or stored.store == shard.site.stores.states.name
+        return shard.may_have_stored() and bool((await shard.stored().load(key).result())[1])
 
     def is_busy(self) -> bool:
         return bool(self._deleting)
@@ -162,7 +153,7 @@ class OnDemand(Keys):
         Reminders go last: if the node dies in between, one that makes the entity retire does so again.
         """
         shard, found = self.shard, list[bool]()
-        erased = shard.stored().erase(key, partial(found.append, True)) if self._may_have_stored() else None
+        erased = shard.stored().erase(key, partial(found.append, True)) if shard.may_have_stored() else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()

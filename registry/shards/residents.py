@@ -16,7 +16,6 @@ from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, 
 from quorate.core import DecodeError, NoProcess, Timer, backoff_s, safe_repr, sleep
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart, StaleFence, StateUnavailable
-from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import FAILURES, JOBS, WANTS
 from quorate.registry.records.singleton_records import (
     PATIENT_TRIES,
@@ -153,7 +152,7 @@ class Residents(Keys):
         assert isinstance(shard.states, StatesByKey)
         self._forget_failures(key)
         await shard.states.delete(key, spec.revision)
-        erased = shard.stored().erase(key) if issubclass(shard.kind, Durable) else None
+        erased = shard.stored().erase(key) if shard.may_have_stored() else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()

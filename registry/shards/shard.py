@@ -30,12 +30,14 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.registry.logs import log_about
+from quorate.registry.objects.durable import Durable
 from quorate.registry.objects.reminders import Due, Reminders
 from quorate.registry.objects.singleton import Singleton
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.routing.messages import IF_EXISTS, REMINDER
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
 from quorate.registry.states.owned import Owned
+from quorate.registry.states.records import Stored
 
 from .activation import LOOK_S, Activation, Handed, States
 from .lease import GuardedRecord, Lease
@@ -599,6 +601,11 @@ class Shard:
 
     def end_retired(self, one: Activation) -> None:
         one.end(self.policy.retired_reason)
+
+    def may_have_stored(self) -> bool:
+        """Whether the class is `Durable`, or was."""
+        stored = Stored.decode(self.site.store.peek(STORED + self.lease.name).value)
+        return issubclass(self.kind, Durable) or stored.store == self.site.stores.states.name
 
     def stored(self) -> Owned:
         """The way to the state store."""
