@@ -3,6 +3,8 @@
 import pickle
 import re
 import traceback
+import warnings
+from contextlib import suppress
 
 import pytest
 
@@ -20,7 +22,12 @@ LINK = "docs/errors.md#noquorum"
 
 def test_the_page_has_one_entry_for_each_public_error() -> None:
     modules = (quorate, core, consensus, registry, jepsen_like)
-    public = {name: vars(module).get(name) for module in modules for name in module.__all__}
+    public = {}
+    with warnings.catch_warnings(action="error", category=DeprecationWarning):
+        for module in modules:
+            for name in module.__all__:
+                with suppress(DeprecationWarning):  # a former name needs no entry
+                    public[name] = getattr(module, name)
     errors = {name for name, one in public.items() if isinstance(one, type) and issubclass(one, Exception)}
     errors -= {"QuorateError", "CallRejected"}  # no caller gets the latter
     assert sorted(ENTRIES) == sorted(errors)

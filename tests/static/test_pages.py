@@ -114,6 +114,17 @@ def test_every_linked_file_and_test_exists(page: Path) -> None:
             assert f"def {test[1]}(" in target.read_text(), text
 
 
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", FENCED.sub("", page.read_text()), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", sorted({*PAGES, *ROOT.glob("*.md")}), ids=lambda page: page.name)
+def test_every_linked_heading_exists(page: Path) -> None:
+    for path, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([\w-]+)\)", FENCED.sub("", page.read_text())):
+        assert anchor in anchors(page.parent / (path or page.name)), f"{path}#{anchor}"
+
+
 @each_page
 def test_no_page_has_a_date(page: Path) -> None:
     assert DATE.findall(page.read_text()) == []
