@@ -23,6 +23,7 @@ import tempfile
 import threading
 import time
 import uuid
+import zlib
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -43,7 +44,7 @@ from .errors import (
     runs_callbacks,
 )
 from .loop import SimLoop
-from .native import Attribute, ClassMethod, Method, Patch, Redirect, require_safety
+from .native import Attribute, ClassMethod, Identities, Method, Patch, Redirect, require_safety
 from .program import RUNNING, Program, Waiter
 from .threads import CURRENT
 
@@ -265,6 +266,18 @@ def _randomness(outside: random.Random) -> Iterator[Patch]:
         yield Attribute(names, "__next__", drawn)
 
 
+def _uuids() -> Iterator[Patch]:
+    """`uuid6` and `uuid7` never go back behind their last time, and `uuid6` has the hardware address of its machine."""
+
+    def address(program: Program, real: object) -> int:
+        return zlib.crc32(_host_name(program, real).encode())
+
+    yield Attribute(uuid, "getnode", _simulating("uuid.getnode()", address))
+    for name in ("_last_timestamp_v6", "_last_timestamp_v7", "_last_counter_v7"):
+        if hasattr(uuid, name):
+            yield Attribute(uuid, name, lambda _: 0)
+
+
 # -- threads and processes ---------------------------------------------------------------------------------
 
 
@@ -338,9 +351,10 @@ class _Patches:
 
     def __init__(self) -> None:
         self._outside = random.Random(0)
+        sources = [*_clocks(), *_randomness(self._outside), *_uuids()]
         self._all: list[Patch] = [
-            *_clocks(),
-            *_randomness(self._outside),
+            Identities(one for one in sources if isinstance(one, Redirect)),
+            *sources,
             Attribute(threading, "_allocate_lock", _waiting),
             *(
                 Method(kind, name, partial(_locking, kind.acquire))

@@ -5,13 +5,13 @@ object itself, which all those names share. `datetime` stays the same class, so 
 
 `time-machine` also works at this level, but it has one clock for the whole process, where a simulation needs one for each
 node and the real one for other threads. It does not cover `sleep` or `os.urandom`, and every user of Quorate would have to
-install its compiled extension. This module needs only `ctypes`, and two structures of CPython's public headers.
+install its compiled extension. This module needs only `ctypes`, and three structures of CPython's public headers.
 """
 
 import ctypes
 import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from ctypes import POINTER, c_char_p, c_int, c_ssize_t, c_void_p, py_object
 from functools import cache
 from types import BuiltinFunctionType
@@ -20,6 +20,7 @@ from typing import Any, Protocol
 from .errors import SimulationError
 
 _VARARGS, _KEYWORDS, _FASTCALL = 0x1, 0x2, 0x80
+_HASH_SLOT = 59  # `Py_tp_hash`
 
 
 class Patch(Protocol):
@@ -46,6 +47,12 @@ class _Function(ctypes.Structure):
         ("weak_references", c_void_p),
         ("vectorcall", c_void_p),
     )
+
+
+class _Type(ctypes.Structure):
+    """`PyTypeObject`, from the header of all objects until `tp_hash`."""
+
+    _fields_ = (("earlier", c_void_p * 13), ("hash", c_void_p))
 
 
 @cache
@@ -114,13 +121,14 @@ class Redirect:
     """
 
     def __init__(self, function: Any, wrap: Callable[[Any], Callable[..., object]]) -> None:
-        self._function = function
+        self.function = function
         self._fields = fields = _fields_of(function, function.__self__)
         self._real = fields.definition, fields.owner, fields.vectorcall
         real = _Definition.from_address(fields.definition)
         call = ctypes.cast(ctypes.pythonapi.PyObject_Call, c_void_p)
         self._definition = _Definition(real.name, call, _VARARGS | _KEYWORDS, real.doc)
-        self._replacement = _keep(wrap(_function(fields.definition, function.__self__)))
+        self.copy = _function(fields.definition, function.__self__)
+        self._replacement = _keep(wrap(self.copy))
 
     def apply(self) -> None:
         self._set(ctypes.addressof(self._definition), self._replacement, None)
@@ -151,6 +159,35 @@ class Method:
     def _set(self, value: object) -> None:
         self._members[self._name] = value
         _api("PyType_Modified", None, py_object)(self._kind)
+
+
+class Identities:
+    """Lets redirected functions keep their hashes and their pickles, which CPython derives from their code and their `self`."""
+
+    def __init__(self, redirects: Iterable[Redirect]) -> None:
+        copies = {id(one.function): one.copy for one in redirects}
+
+        def of_copy(real: Callable[[object], object]) -> Callable[[object], object]:
+            return lambda function: real(copies.get(id(function), function))
+
+        self._methods = [Method(BuiltinFunctionType, name, of_copy) for name in ("__hash__", "__reduce__")]
+        # `hash` calls a slot of the type. That of a class written in Python looks `__hash__` up.
+        slot = _api("PyType_GetSlot", c_void_p, py_object, c_int)
+        self._looking_up = slot(type("Hashed", (), {"__hash__": lambda _: 0}), _HASH_SLOT)
+        self._real = slot(BuiltinFunctionType, _HASH_SLOT)
+        self._type = _Type.from_address(id(BuiltinFunctionType) + object.__basicsize__)
+        if self._type.hash != self._real:
+            raise SimulationError("functions cannot be simulated on this interpreter. Use CPython.")
+
+    def apply(self) -> None:
+        for method in self._methods:
+            method.apply()
+        self._type.hash = self._looking_up
+
+    def undo(self) -> None:
+        self._type.hash = self._real
+        for method in self._methods:
+            method.undo()
 
 
 class ClassMethod:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import pickle
 import queue
 import random
 import secrets
@@ -10,6 +11,7 @@ import sys
 import tempfile
 import threading
 import time
+import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -396,3 +398,42 @@ def test_a_loop_that_never_sleeps_is_an_error_with_its_line(monkeypatch: pytest.
 
     with pytest.raises(Hang, match=r"without sleeping \(.*test_program\.py:\d+ in spin\).*call time\.sleep"):
         on_a_node(lambda sim: asyncio.to_thread(spin))
+
+
+@pytest.mark.parametrize("function", [time.time, time.sleep, os.urandom, len])
+def test_a_function_keeps_its_hash_and_can_be_pickled(function):
+    known = {function}
+
+    async def main():
+        assert function in known
+        assert pickle.loads(pickle.dumps(function)) is function
+        return {function}
+
+    assert function in simulate(main)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="they are new in Python 3.14")
+@pytest.mark.parametrize("name", ["uuid6", "uuid7"])
+def test_uuids_with_a_time_are_the_same_in_a_replay(name):
+    draw = getattr(uuid, name)
+
+    async def main():
+        return [draw(), draw()]
+
+    before, first, between, replay = draw(), simulate(main), draw(), simulate(main)
+
+    assert first == replay and first[0] < first[1]
+    assert before < between < draw()
+
+
+def test_each_node_has_a_hardware_address_that_is_not_the_machines():
+    async def address():
+        return uuid.getnode()
+
+    async def main():
+        async with Simulation(nodes=2) as sim:
+            return [await sim.start(name, address()) for name in ("n1", "n2", "n1")]
+
+    one, other, again = simulate(main)
+
+    assert one == again != other
