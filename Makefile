@@ -4,6 +4,9 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 PACKAGE := $(VENV)/.package
 READY  := $(VENV)/.ready
+INSTALL := python -m pip install --quiet --disable-pip-version-check
+PINS   := constraints.txt
+RENEW ?= --upgrade
 # One more than there are processors, because some tests wait for real time to pass.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
 SEEDS ?= 1..100
@@ -15,7 +18,7 @@ TESTS = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --ignore tests
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint lowest docs bench evidence sim explore jepsen jepsen-ci fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint lowest pins docs bench evidence sim explore jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -25,16 +28,16 @@ $(PACKAGE): pyproject.toml Makefile
 	  { echo "quorate needs Python 3.11 or newer; try: make PYTHON=python3.12"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing quorate into $(VENV) (once)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable .
+	@$(BIN)/$(INSTALL) --editable .
 	@# Type checkers and editors do not run the import hook of an editable install. They follow a path file.
 	@echo '$(CURDIR)' > "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/quorate-source.pth"
 	@touch $@
 
-# What tests and linters need besides.
-$(READY): $(PACKAGE)
+# What tests and linters need besides, in their pinned versions.
+$(READY): $(PACKAGE) $(PINS)
 	@echo "installing the tools for development into $(VENV) (once)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade 'pip>=25.1'
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable . --group dev
+	@$(BIN)/$(INSTALL) --constraint $(PINS) pip
+	@$(BIN)/$(INSTALL) --constraint $(PINS) --editable . --group dev
 	@touch $@
 
 demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; about a minute, after the install
@@ -63,14 +66,20 @@ lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, tests/static/, an
 lowest: $(READY) ## the package on the lowest versions that pyproject.toml allows, in a minute
 	@$(BIN)/python .ci/lowest.py
 
+pins:            ## renews constraints.txt, for all Pythons and systems; RENEW= keeps the versions that still fit
+	@$(PYTHON) -m venv build/pins
+	@build/pins/bin/$(INSTALL) --upgrade uv
+	@build/pins/bin/uv pip compile --quiet pyproject.toml --group dev --group docs --universal --python-version 3.11 \
+	  --no-python-downloads --no-annotate --custom-compile-command 'make pins' --output-file $(PINS) $(RENEW)
+
 docs: $(READY)   ## the documentation site, in build/site
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
+	@$(BIN)/$(INSTALL) --constraint $(PINS) --group docs
 	@$(BIN)/python -m website
 
-bench: $(READY)  ## figures beside their peers, in about ten minutes; ROWS="durable call" for some
+bench: $(READY)  ## all figures beside their peers and targets, in about ten minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
 
-evidence: $(READY) ## the same run, which also writes the tables of docs/evidence.md; run it on an idle machine
+evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine
 	@$(BIN)/python -m benchmarks --evidence
 
 sim: $(READY)    ## a campaign: all workloads under all faults, which must reach every recovery branch; SEEDS=1..1000 for more, WORKLOADS="jobs store" for some

@@ -14,7 +14,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: web
-          image: quorate:0.1.0
+          image: quorate:0.4.0
           # The brackets suit both IPv4 and IPv6.
           args:
             - node

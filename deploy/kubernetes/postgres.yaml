@@ -39,7 +39,7 @@ spec:
                   matchLabels: {app: quorate-app}
       containers:
         - name: quorate
-          image: quorate:0.1.0
+          image: quorate:0.4.0
           # The brackets suit both IPv4 and IPv6.
           args:
             - node
