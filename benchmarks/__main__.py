@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from . import calls, report
+from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
 from .rows import failover, messages, names, pools, scale, simulation, sql, writes
 from .site import TINY, Size
@@ -75,30 +75,33 @@ def main(
     wanted: Annotated[
         list[str] | None, typer.Argument(metavar="[ROW|GROUP]...", help="all by default")
     ] = None,
-    show: Annotated[bool, typer.Option("--list", help="list the groups and their rows")] = False,
+    show: Annotated[bool, typer.Option("--list", help="list the rows and their methods")] = False,
     tiny: Annotated[bool, typer.Option("--tiny", help="only show that the rows run")] = False,
     files: Annotated[bool, typer.Option("--files", help=f"with {COUNTS}: the calls in each file")] = False,
     against: Annotated[
         Path | None, typer.Option(exists=True, file_okay=False, help="another checkout, as one more peer")
     ] = None,
-    evidence: Annotated[
-        bool, typer.Option("--evidence", help="write the tables of docs/evidence.md")
+    publish: Annotated[
+        bool,
+        typer.Option(
+            "--evidence", help="measure the rows of docs/evidence.md and the README, and write them"
+        ),
     ] = False,
 ) -> None:
     """Measure Quorate beside its peers. Exits with 1 if a row fails to run; a missed target is only reported."""
     if show:
         for group in GROUPS:
-            print(f"{group}: {' '.join(row.name for row in chosen([group]))}")
+            print(f"{group}:", *(f"  {row.name}: {row.method}" for row in chosen([group])), sep="\n")
         print(f"{COUNTS}: the Python function calls of an operation")
         return
-    if evidence and (wanted or tiny or against):
+    if publish and (wanted or tiny or against):
         raise typer.BadParameter(
-            "--evidence needs all rows at their full size, so it takes no other argument"
+            "--evidence measures its own rows at their full size, so it takes no other argument"
         )
     if against is not None and not (against / "quorate" / "__init__.py").exists():
         raise typer.BadParameter(f"{against} is not a checkout of Quorate")
     load, absent = os.getloadavg()[0], set[str]()
-    wanted = wanted or [COUNTS, *GROUPS]
+    wanted = evidence.ROWS if publish else wanted or [COUNTS, *GROUPS]
     rows = chosen([name for name in wanted if name != COUNTS])
     if COUNTS in wanted:
         calls.show(files)
@@ -108,8 +111,8 @@ def main(
         raise typer.Exit(128 + signal.SIGTERM) from None
     if results is None:
         raise typer.Exit(1)
-    if evidence:
-        report.write(report.tables(results, report.conditions(load, absent)))
+    if publish:
+        evidence.write(results, report.conditions(load, absent))
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ FEW_ROUNDS = 3  # of a row without a target
 REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
 
 Values = float | Sequence[float]
-"""The result of a round: one value for each figure of the row."""
+"""The result of a round: one value for each figure of the row. A peer may leave out the last figures."""
 Round = Callable[[], Awaitable[Values]]
 Setup = Callable[[Site], Awaitable[Round]]
 
@@ -43,7 +43,7 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`method` is printed on the evidence page. `rounds` limits the rounds of a slow row, which also gets no warm-up."""
+    """`method` is printed by `--list` and on the evidence page. `rounds` limits the rounds of a slow row, which also gets no warm-up."""
 
     name: str
     figures: Sequence[Figure]
@@ -110,7 +110,11 @@ async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) 
         Result(
             row,
             figure,
-            {name: [values[index] for values in rounds] for name, rounds in found.items()},
+            {
+                name: [values[index] for values in rounds]
+                for name, rounds in found.items()
+                if index < len(rounds[0])
+            },
             turn_ms,
         )
         for index, figure in enumerate(row.figures)

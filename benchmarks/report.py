@@ -1,50 +1,32 @@
-"""Formats results: as lines for the terminal, and as the tables of `docs/evidence.md`."""
+"""Formats results for the terminal, with their targets, and describes the machine."""
 
 import os
 import platform
 import re
 import shutil
 import subprocess
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from pathlib import Path
 from statistics import median
 
 from .harness import OURS, Result
 from .peers import postgres
-from .site import HERE
-
-PAGE = HERE.parent / "docs" / "evidence.md"
-GENERATED = re.compile(r"(?<=<!-- make evidence: begin -->\n).*(?=<!-- make evidence: end -->)", re.DOTALL)
 
 
 def line(result: Result) -> str:
-    ours, peers, ratio, target, turn = _cells(result)
-    parts = (
-        ours,
-        peers,
-        ratio and f"ratio {ratio}",
-        target and f"target {target}",
-        turn and f"longest turn {turn}",
-    )
-    return f"{result.row.name}: {result.figure.title}\n    {' | '.join(filter(None, parts))}".replace("`", "")
-
-
-def tables(results: Sequence[Result], conditions: str) -> str:
-    figures = [
-        "| row | what | Quorate (its rounds) | peers | ratio | target | longest turn |",
-        "|---|---|--:|---|--:|---|--:|",
+    """Here the ratio is always Quorate's value divided by the first peer's, as in a `Target`."""
+    unit = result.figure.unit
+    parts = [
+        with_range(result),
+        "; ".join(
+            f"{name} {amount(median(some), unit)}" for name, some in result.rounds.items() if name != OURS
+        ),
+        "" if result.ratio is None else f"ratio {rounded(result.ratio)}",
+        _target(result),
     ]
-    figures += [f"| `{one.row.name}` | {one.figure.title} | {' | '.join(_cells(one))} |" for one in results]
-    methods = ["| row | how it is measured |", "|---|---|"]
-    methods += dict.fromkeys(f"| `{one.row.name}` | {one.row.method} |" for one in results)
-    return "\n".join(["", *figures, "", conditions, "", *methods, "", ""])
-
-
-def write(text: str, page: Path = PAGE) -> None:
-    written, count = GENERATED.subn(lambda _: text, page.read_text())
-    if not count:
-        raise SystemExit(f"{page} lacks the comments that mark its tables, so it was not changed")
-    page.write_text(written)
+    if result.turn_ms is not None:
+        parts.append(f"longest turn {result.turn_ms:.0f} ms" + ", too long" * result.turn_too_long)
+    return f"{result.row.name}: {result.figure.title}\n    {' | '.join(filter(None, parts))}".replace("`", "")
 
 
 def conditions(load: float, absent: Collection[str]) -> str:
@@ -72,26 +54,30 @@ def _version(*command: str) -> str | None:
     return found[0] if found else None
 
 
-def _cells(result: Result) -> tuple[str, str, str, str, str]:
-    unit, own = result.figure.unit, result.rounds[OURS]
-    suffix = unit if unit.startswith("/") else f" {unit}"
-    ours = _rounded(result.value) + suffix
-    if len(own) > 1:
-        ours += f" ({_rounded(min(own))} to {_rounded(max(own))})"
-    peers = [
-        f"{name} {_rounded(median(some))}{suffix}" for name, some in result.rounds.items() if name != OURS
-    ]
-    target = ""
-    if bound := result.figure.target:
-        target = f"≥ {bound.least:,g}" if bound.most is None else f"≤ {bound.most:,g}"
-        target += (suffix if bound.absolute else "") + {True: ", met", False: ", missed", None: ""}[
-            result.met
-        ]
-    turn = "" if result.turn_ms is None else f"{result.turn_ms:.0f} ms" + ", too long" * result.turn_too_long
-    return ours, "; ".join(peers), "" if result.ratio is None else _rounded(result.ratio, 3), target, turn
+def _target(result: Result) -> str:
+    if (target := result.figure.target) is None:
+        return ""
+    unit, value = (result.figure.unit, result.value) if target.absolute else ("", result.ratio)
+    text = "target" if target.absolute else "target ratio"
+    for sign, bound in (("≥", target.least), ("≤", target.most)):
+        if bound is not None:
+            text += f" {sign} {amount(bound, unit, 4)}"
+    if value is None:
+        return text
+    return f"{text}, met" if result.met else f"{text}, missed with {rounded(value, 4)}"
 
 
-def _rounded(value: float, digits: int = 2) -> str:
+def with_range(result: Result) -> str:
+    """Quorate's value, and its lowest and highest round if they differ."""
+    low, high = rounded(min(result.rounds[OURS])), rounded(max(result.rounds[OURS]))
+    return amount(result.value, result.figure.unit) + (f" ({low} to {high})" if low != high else "")
+
+
+def amount(value: float, unit: str, digits: int = 2) -> str:
+    return f"{rounded(value, digits)}{'' if unit.startswith('/') else ' '}{unit}".rstrip()
+
+
+def rounded(value: float, digits: int = 2) -> str:
     """Two significant digits by default, because runs differ by more than a third digit would show."""
     short = float(f"{value:.{digits}g}")
     return f"{short:,.0f}" if short >= 100 else f"{short:g}"

@@ -1,6 +1,7 @@
-"""One loop for many workers, written by hand with asyncpg. Neither way stops an owner that has lost its claim."""
+"""One loop for many workers, written by hand. None of these ways stops an owner that has lost its claim."""
 
 import asyncio
+import fcntl
 import os
 import signal
 import time
@@ -23,6 +24,14 @@ async def lock(host: Host, url: str) -> None:
 
     db = host.kept["db"] = await asyncpg.connect(url)
     host.kept["task"] = asyncio.create_task(own(db))
+
+
+async def file_lock(host: Host, url: str) -> None:
+    def own() -> None:
+        fcntl.flock(os.open(url.removeprefix("sqlite://"), os.O_CREAT | os.O_RDWR, 0o600), fcntl.LOCK_EX)
+        host.kept["ticked"] = time.monotonic()
+
+    host.kept["task"] = asyncio.create_task(asyncio.to_thread(own))
 
 
 async def lease(host: Host, url: str) -> None:

@@ -93,7 +93,7 @@ def rows() -> list[Row]:
         Row(
             "owner-killed",
             [Figure("Owner killed, until its singleton answers elsewhere", "s")],
-            "Three voters with the preset `lan`. The owner gets `SIGKILL`, and a member calls its singleton. In every second round, "
+            "Three voters with the preset `lan`. The owner gets `SIGKILL`, and a member calls its singleton until that answers elsewhere. In every second round, "
             "the owner is also the leader.",
             partial(_owner_killed, watchdog=False),
             rounds=4,
@@ -101,7 +101,7 @@ def rows() -> list[Row]:
         Row(
             "owner-killed-watchdog",
             [Figure("The same, with the watchdog", "s")],
-            "As `owner-killed`.",
+            "As `owner-killed`, with `watchdog=True`. The watchdog reports a dead process, but not a dead machine.",
             partial(_owner_killed, watchdog=True),
             rounds=4,
         ),

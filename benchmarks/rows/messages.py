@@ -244,7 +244,8 @@ def remote_rows() -> list[Row]:
         Row(
             "singleton-call",
             [Figure("Call to a singleton on another node, median", "µs", Target(most=1.5))],
-            "As `call`, from a member to one of three voters. The singleton writes nothing.",
+            "The median of calls in sequence, from a member to one of three voters. The method returns its 64 bytes, and writes nothing. "
+            "The first peer is Quorate's own call to a plain process.",
             _on(_member, singleton_call_us),
             {"to a pid": _on(_member, call_us), "Erlang `global`": erlangs("named_call_us")},
         ),
@@ -299,7 +300,7 @@ def local_rows() -> list[Row]:
         Row(
             "local-send",
             [Figure("Local one-way messages", "/s")],
-            "As `send`, on one node.",
+            "`node.send` of 64 bytes to a server. After each 20,000 messages, a call confirms that it has handled them all.",
             ours(sends),
             {"Erlang": erlangs("sends")},
         ),

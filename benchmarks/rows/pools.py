@@ -68,29 +68,32 @@ async def _seconds(work: Awaitable[object]) -> float:
     return time.perf_counter() - began
 
 
-async def _import() -> None:
-    process = await asyncio.create_subprocess_exec(sys.executable, "-P", "-c", f"import {app.__name__}")
-    if await process.wait():
+async def _imports_s() -> float:
+    """The seconds until a fresh interpreter has imported the application. Its exit does not count."""
+    began, code = time.monotonic(), f"import time, {app.__name__}; print(time.monotonic())"
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-P", "-c", code, stdout=asyncio.subprocess.PIPE
+    )
+    imported, _ = await process.communicate()
+    if process.returncode:
         raise RuntimeError(f"{app.__name__} cannot be imported")
-
-
-async def _cold_s(run: Run) -> list[float]:
-    imports_s = await _seconds(_import())
-    cold_s = await _seconds(run(app.echo, SMALL))
-    return [cold_s, cold_s - imports_s]
+    return float(imported) - began
 
 
 async def cold_pool(host: Host, seconds: float, steps: int) -> list[float]:
     await host.node.pool(app.cold).status()  # the manager runs
-    found = await _cold_s(host.node.pool(app.cold).run)
+    imports_s = await _imports_s()
+    cold_s = await _seconds(host.node.pool(app.cold).run(app.echo, SMALL))
     await no_runners(host)
-    return found
+    return [cold_s, cold_s - imports_s]
 
 
 async def cold_executor(host: Host, seconds: float, steps: int) -> list[float]:
-    found = await _cold_s(lambda *call: _executor(host, 1)(*call))
+    began = time.perf_counter()
+    await _executor(host, 1)(app.echo, SMALL)
+    cold_s = time.perf_counter() - began
     await no_executors(host)
-    return found
+    return [cold_s]
 
 
 async def _jobs(run: Run, fn: object, size: float) -> set[int]:
@@ -151,7 +154,7 @@ def rows() -> list[Row]:
                 Figure("a call of a `def` function on a warm runner", "µs", Target(most=1.5)),
                 Figure("the same with `async def` (the peer: `def`)", "µs"),
             ],
-            "The median of calls in sequence, with 64 bytes each way. The caller's node is the only voter, and has the manager.",
+            "The median of calls in sequence to a `def` function, with 64 bytes each way. The caller's node is the only voter.",
             _ours(warm_pool),
             _peer(warm_executor),
         ),
@@ -159,9 +162,13 @@ def rows() -> list[Row]:
             "pool-cold",
             [
                 Figure("the first call of a `def` function on an empty pool", "s"),
-                Figure("the part of it beyond the imports", "s", Target(most=0.5, absolute=True)),
+                Figure(
+                    "the part of it beyond the imports of a fresh interpreter",
+                    "s",
+                    Target(most=0.5, absolute=True),
+                ),
             ],
-            "The imports are the time of a fresh interpreter that only imports the application, in the same round. "
+            "As `pool-call`, but the call has to start a process, which imports the application. "
             "The peer starts its process with `spawn`.",
             _ours(cold_pool),
             _peer(cold_executor),

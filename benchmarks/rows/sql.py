@@ -209,7 +209,7 @@ def rows() -> list[Row]:
             _takeover_figures("PostgreSQL", 3.5),
             "Three workers with `quorate.start`, default settings and one `async def` loop. A takeover ends at the loop's first tick in "
             "another worker. A plain `def` also needs the start of its interpreter. The lock and the lease row are "
-            "[written by hand](../benchmarks/peers/by_hand.py) with asyncpg.",
+            "[written by hand](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
             partial(_takeovers, how=compete),
             {name: partial(_takeovers, how=how) for name, how in peers.items()},
             rounds=2,
@@ -224,8 +224,9 @@ def rows() -> list[Row]:
         Row(
             "sqlite-takeover",
             _takeover_figures("SQLite", 0.2),
-            "As `postgres-takeover`.",
+            "As `postgres-takeover`, on one SQLite file.",
             partial(_takeovers, how=compete, store=_new_sqlite),
+            {"`flock`": partial(_takeovers, how=by_hand.file_lock, store=_new_sqlite)},
             rounds=2,
         ),
         Row(
@@ -233,10 +234,9 @@ def rows() -> list[Row]:
             [
                 _at_most("PostgreSQL: processor time of an idle worker", "% of a core", 1),
                 _at_most("PostgreSQL: statements of an idle worker", "/s", 5),
-                _at_most("PostgreSQL: each idle worker holds", "connections", 2),
+                _at_most("PostgreSQL: connections of an idle worker", "", 2),
             ],
-            f"{IDLE_WORKERS} workers of `postgres-takeover`, for {IDLE_S} s in each round. Here, the longest turn is bounded by the "
-            f"processor time of {IDLE_TICK_S} s.",
+            f"{IDLE_WORKERS} workers of `postgres-takeover`, for {IDLE_S} s in each round.",
             partial(_idle, how=compete_quietly),
             {"lease row": partial(_idle, how=by_hand.lease)},
             rounds=2,

@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Iterator, Sequence
+import sqlite3
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -12,12 +13,17 @@ import quorate
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import postgres
 from benchmarks.site import Site, Voters, Worker, spread
-from benchmarks.worker import LIMIT_S, Host, for_each, rate
+from benchmarks.worker import LIMIT_S, Host, for_each, rate, until
 
 ENTITIES = 64
 TABLE = f"""
     CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
     INSERT INTO accounts SELECT generate_series(0, {ENTITIES - 1}), 0
+"""
+SQLITE_TABLE = """
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = FULL;
+    CREATE TABLE accounts (id integer PRIMARY KEY, balance bigint NOT NULL)
 """
 UPDATE = "UPDATE accounts SET balance = balance + $2 WHERE id = $1 RETURNING balance"
 
@@ -61,6 +67,23 @@ async def update(host: Host, url: str, own: list[int], clients: int, seconds: fl
     )
 
 
+async def update_sqlite(host: Host, path: str, seconds: float) -> float:
+    if not host.kept:
+        host.kept["db"] = db = sqlite3.connect(path, isolation_level=None)
+        db.executescript(SQLITE_TABLE)
+        db.executemany("INSERT INTO accounts VALUES (?, 0)", [(key,) for key in range(ENTITIES)])
+    db, keys = host.kept["db"], itertools.cycle(range(ENTITIES))
+
+    async def add() -> None:
+        db.execute(UPDATE, {"1": next(keys), "2": 1}).fetchall()
+
+    return await rate([add], seconds)
+
+
+async def know_members(host: Host, count: int) -> None:
+    await until(lambda: len(host.node.members()) >= count)
+
+
 def writers(
     site: Site, nodes: Sequence[Worker], clients: int, entities: int = ENTITIES, keyed: bool = False
 ) -> Round:
@@ -88,6 +111,23 @@ async def _durable_in_postgres(site: Site, clients: int) -> Round:
     return writers(site, await _accounts(site, await site.shared(postgres.start)), clients)
 
 
+async def _sqlite(site: Site) -> str:
+    return f"sqlite://{site.folder()}/store.db"
+
+
+async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
+    url = await site.shared(store)
+    nodes = [await site.node([Account], store=url) for _ in range(3)]
+    for node in nodes:
+        await node.run(know_members, len(nodes))
+    await nodes[0].run(open_accounts, 0, ENTITIES)
+    return writers(site, nodes, clients)
+
+
+async def _sqlite_updates(site: Site) -> Round:
+    return (await site.worker()).bind(update_sqlite, str(site.folder() / "peer.db"), site.size.round_s)
+
+
 async def _updates(site: Site, clients: int) -> Round:
     url = await site.shared(postgres.start)
     await postgres.execute(url, TABLE)
@@ -101,7 +141,7 @@ async def _updates(site: Site, clients: int) -> Round:
 
 
 def rows() -> list[Row]:
-    peer = "one `UPDATE` each"
+    peer, in_sqlite = "PostgreSQL `UPDATE`", {"SQLite `UPDATE`": _sqlite_updates}
     return [
         Row(
             "durable",
@@ -133,6 +173,35 @@ def rows() -> list[Row]:
             "As `durable-one`, with the states of `durable-postgres`.",
             partial(_durable_in_postgres, clients=1),
             {peer: partial(_updates, clients=1)},
+        ),
+        Row(
+            "postgres-writes",
+            [Figure("PostgreSQL: `Durable` writes, 64 clients", "/s")],
+            'As `durable`, on three nodes with only `store="postgresql://..."`. They use the same server as the peer.',
+            partial(_durable_without_voters, store=postgres.start, clients=64),
+            {peer: partial(_updates, clients=64)},
+        ),
+        Row(
+            "postgres-writes-one",
+            [Figure("PostgreSQL: `Durable` writes, 1 client", "/s")],
+            "As `postgres-writes`, with one client.",
+            partial(_durable_without_voters, store=postgres.start, clients=1),
+            {peer: partial(_updates, clients=1)},
+        ),
+        Row(
+            "sqlite-writes",
+            [Figure("SQLite: `Durable` writes, 64 clients", "/s")],
+            'As `durable`, on three nodes with only `store="sqlite://..."`. SQLite has one writer at a time, so the peer is one '
+            "connection in WAL mode, which syncs each `UPDATE`.",
+            partial(_durable_without_voters, store=_sqlite, clients=64),
+            in_sqlite,
+        ),
+        Row(
+            "sqlite-writes-one",
+            [Figure("SQLite: `Durable` writes, 1 client", "/s")],
+            "As `sqlite-writes`, with one client.",
+            partial(_durable_without_voters, store=_sqlite, clients=1),
+            in_sqlite,
         ),
         Row(
             "keyed",
