@@ -18,12 +18,42 @@ from .reader import reading
 pytestmark = pytest.mark.long
 
 
+def use(number: int) -> str:
+    """The first screen of the README, and one of its three uses."""
+    sections = README.read_text().split("\n## ")
+    assert sections[number].startswith(f"{number}. ")
+    return sections[0] + sections[number]
+
+
+def test_a_name_of_the_readme_is_called_from_another_node_also_in_a_second_run(tmp_path: Path) -> None:
+    text = with_ports(use(1), free_base_port())
+    save_program(text, "greeter.py", tmp_path)
+    _, command = blocks(text, "sh")
+    for _ in range(2):
+        assert run(f"exec 2>log; {command}", tmp_path) == (0, *blocks(text, "text"))
+        assert "Traceback" not in (tmp_path / "log").read_text()
+
+
+def test_the_faults_of_the_readme_are_injected_and_reported(tmp_path: Path) -> None:
+    """`docs/images/faults.png` is the top of the report of seed 3, in a window of 1,200 pixels."""
+    _, command = blocks(use(3), "sh")
+    code, output = run(command, tmp_path)
+    assert code == 0 and output.endswith(*blocks(use(3), "text")), output
+    assert all(f"{kind}-" in output for kind in ("partition", "kill", "pause"))
+    assert "singletons-seed-3.html" in (tmp_path / "out/index.html").read_text()
+
+
+def test_the_program_of_the_page_on_placement_hands_over_and_reconciles(tmp_path: Path) -> None:
+    text = (DOCS / "placement.md").read_text()
+    save_program(text, "views.py", tmp_path)
+    assert run("python -W error views.py 2>log", tmp_path) == (0, *blocks(text, "text"))
+    assert "Traceback" not in (tmp_path / "log").read_text()
+
+
 @pytest.mark.parametrize("victim", ["loop", "cron", "entity"])
 def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Path, victim: str) -> None:
     page = tmp_path / "page.md"
-    page.write_text(
-        README.read_text().replace("/^loop/", f"/^{victim}/").replace("app.log)", "app.log | tee killed)")
-    )
+    page.write_text(use(2).replace("/^loop/", f"/^{victim}/").replace("app.log)", "app.log | tee killed)"))
     kinds = {"loop", "cron", "entity"}
 
     def owners(log: str) -> dict[str, str]:
@@ -33,12 +63,18 @@ def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Pat
     with reading(str(page), tmp_path) as reader:
         reader.type("uvicorn app:app --workers 4")
         reader.wait(lambda: reader.read("terminal").count("startup complete") >= 4)
-        reader.look("tail", lambda out: set(owners(out)) == kinds and " counts 1 " not in out)
+        reader.wait(lambda: set(owners(reader.read("app.log"))) == {"loop", "cron"})
         reader.type("kill -9")
         dead = reader.read("killed").strip()
-        reader.look("tail", lambda out: set(owners(out)) == kinds and dead not in owners(out).values())
+        reader.look(
+            "tail",
+            lambda out: (
+                set(owners(out)) == kinds and dead not in owners(out).values() and " counts 1 " not in out
+            ),
+        )
         counts = [int(count) for count in re.findall(r"counts (\d+)", reader.read("app.log"))]
         assert counts == sorted(counts) and set(counts) == set(range(1, counts[-1] + 1))
+        assert counts[:2] == [1, 2], "the acknowledged count has survived"
         assert len(counts) - counts[-1] <= 1, "only a count that was not yet saved may be repeated"
         times = re.findall(r"cron job for (\S+)", reader.read("app.log"))
         assert len(times) <= 2 * len(set(times)), "four workers do not each run the job"
