@@ -8,14 +8,16 @@ from pathlib import Path
 from typing import Any, Self
 
 from quorate.consensus import MESSAGE_LIMIT_BYTES, Timing
-from quorate.consensus.engines.sql.port import LogDatabase
+from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.port import LogDatabase, Password
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
 from quorate.core import ConfigError, CookieError, Discovery, LinkConfig, RealEntropy, Runtime
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, keys_of, resolve_cookie
 from quorate.core.authentication.tls import TLS, TLSArgument, checked_tls
 from quorate.core.values.address import without_needless_brackets
 from quorate.core.values.saved_text import setting
 from quorate.hashing import WEIGHT_LIMIT
-from quorate.registry import Labels, StateStore
+from quorate.registry import Labels, StateStore, state_store
 
 from .cluster_store import REPLICATED, Role, StoreSetup, features_of, listed_nodes, store_setup
 from .presets import Preset, times_of
@@ -41,6 +43,7 @@ class NodeConfig:
     has_directory: bool
     store: str | LogDatabase = field(repr=False)  # an address may have a password
     states: str | StateStore | None = field(repr=False)
+    database_password: Password | None = field(repr=False)
     setup: StoreSetup
     counts_voters: bool  # `voters` is a number
     on_voters: bool  # the states are on the voters' disks
@@ -63,6 +66,14 @@ class NodeConfig:
     def contacts(self) -> tuple[str, ...]:
         """The names and addresses through which the node finds its cluster."""
         return *self.setup.contacts, *self.setup.addresses
+
+    def state_store(self) -> StateStore | None:
+        """Make the database of the states, or return that of the user. Raises `ConfigError`."""
+        if not isinstance(self.states, str):
+            return self.states
+        if self.on_voters:
+            return None
+        return state_store(self.states, password=self.database_password, beside=self.setup.database)
 
     @classmethod
     def checked(
@@ -92,6 +103,7 @@ class NodeConfig:
         snapshot_after_bytes: int,
         runtime: Runtime | None,
         join_only: bool,
+        database_password: Password | None = None,
     ) -> Self:
         """Raises `ConfigError`."""
         secured, policy = checked_tls(tls), Topology.of(topology)
@@ -103,9 +115,12 @@ class NodeConfig:
         _require_valid(data_dir, exports, weight, snapshot_after_bytes)
         has_directory = data_dir is not None or (named and runtime is not None and runtime.disk is not None)
         chosen = _store(store, named=named)
+        if database_password is not None:
+            _require_use_for(database_password, chosen, states)
+        database = database_at(chosen, database_password) if isinstance(chosen, str) else None
         setup = store_setup(
             name,
-            store=chosen,
+            store=database or chosen,
             role=role,
             voters=voters,
             cluster=cluster,
@@ -132,6 +147,7 @@ class NodeConfig:
             has_directory=has_directory,
             store=chosen,
             states=states,
+            database_password=database_password,
             setup=setup,
             counts_voters=isinstance(voters, int),
             on_voters=_on_voters(states, setup),
@@ -175,6 +191,19 @@ def _store(store: object, *, named: bool) -> str | LogDatabase:
     if isinstance(store, str) and not (store := setting(store)):
         raise ConfigError(f"{what} is empty. Set it to an address: {_DATABASES}")
     return store
+
+
+def _require_use_for(password: object, *addresses: object) -> None:
+    if not callable(password):
+        raise ConfigError(
+            f"database_password must be a function that returns the password, not a {type(password).__name__}. "
+            "A fixed password belongs in the URL"
+        )
+    texts = [setting(one) for one in addresses if isinstance(one, str)]
+    if all("password" in read_url(text).parameters for text in texts if is_postgres_url(text)):
+        raise ConfigError(
+            "database_password would never be called. It needs a PostgreSQL URL without a password, as store or states"
+        )
 
 
 def _require_no_links(setup: StoreSetup, *, dials: bool) -> None:

@@ -90,15 +90,15 @@ def standby(primary, *options):
 
 
 @contextmanager
-def pgbouncer(server):
+def pgbouncer(server, pool_size=5):
     """Runs PgBouncer in transaction mode before the server with this address, and yields its own address."""
     with folder() as sockets:
-        (sockets / "users").write_text('"test" ""\n')
+        (sockets / "users").write_text('"test" ""\n"app" ""\n')
         (sockets / "pgbouncer.ini").write_text(
             f"[databases]\npostgres = host={parse_qs(urlsplit(server).query)['host'][0]}\n"
             f"[pgbouncer]\nunix_socket_dir = {sockets}\nlisten_port = 5432\n"
             f"auth_type = trust\nauth_file = {sockets}/users\n"
-            "pool_mode = transaction\ndefault_pool_size = 5\nserver_round_robin = 1\n"
+            f"pool_mode = transaction\ndefault_pool_size = {pool_size}\nserver_round_robin = 1\n"
         )
         command = [program("pgbouncer"), sockets / "pgbouncer.ini"]
         with serving(command, "process up", POSTGRES_USER, signal.SIGKILL):

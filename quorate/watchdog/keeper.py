@@ -62,9 +62,10 @@ def watchdog_of(
         )
     if store.database.proves_deaths:
         return None
-    assert isinstance(store.database, _Addressed)
+    addressed = store.database
+    assert isinstance(addressed, _Addressed)
     return WatchdogKeeper(
-        name, store, database.main, partial(DatabaseTestimony.of, name, store, store.database.url), clock
+        name, store, database.main, lambda: DatabaseTestimony.of(name, store, addressed.url), clock
     )
 
 

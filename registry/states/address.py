@@ -4,6 +4,7 @@ import logging
 import os
 from pathlib import Path
 
+from quorate.consensus.engines.sql.port import LogDatabase, Password
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import ConfigError
@@ -16,9 +17,12 @@ from .sqlite import SqliteStates
 log = logging.getLogger("quorate.registry")
 
 
-def state_store(address: str) -> StateStore:
+def state_store(
+    address: str, *, password: Password | None = None, beside: LogDatabase | None = None
+) -> StateStore:
     """Return the store with this address. It connects when it is first used. Raises `ConfigError`.
 
+    For PostgreSQL, `password` is as `database_password` of `Node`. If the log `beside` has the same login, they share connections.
     The message never has the address, which may contain a password.
     """
     url = setting(address)
@@ -28,7 +32,7 @@ def state_store(address: str) -> StateStore:
         if is_postgres_url(url):
             from .postgres import PostgresStates
 
-            return PostgresStates(url)
+            return PostgresStates(url, password, beside)
         if is_redis_url(url):
             from .redis import RedisStates
 

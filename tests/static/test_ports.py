@@ -33,6 +33,8 @@ REAL_RUNTIME = {
     "consensus/engines/etcd/connection.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",
     "consensus/engines/sql/postgres_connector.py",
+    "consensus/engines/sql/postgres_line.py",
+    "consensus/engines/sql/postgres_lines.py",
     # The real side of the port `LogDatabase`.
     "consensus/engines/sql/sqlite.py",
     "consensus/engines/sql/sqlite_connection.py",

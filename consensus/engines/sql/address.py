@@ -3,12 +3,12 @@
 from quorate.core import ConfigError
 from quorate.core.values.saved_text import setting
 
-from .port import LogDatabase
+from .port import LogDatabase, Password
 from .postgres_url import is_postgres_url
 from .sqlite_url import sqlite_path
 
 
-def database_at(text: str) -> LogDatabase | None:
+def database_at(text: str, password: Password | None = None) -> LogDatabase | None:
     """The database with this URL, not yet connected; None for anything else. Raises `ConfigError`."""
     text = setting(text)
     if (path := sqlite_path(text)) is not None:
@@ -22,5 +22,5 @@ def database_at(text: str) -> LogDatabase | None:
             raise ConfigError(
                 f"the store in PostgreSQL needs {error.name}: pip install 'quorate[postgres]'"
             ) from error
-        return PostgresLog(text)
+        return PostgresLog(text, password)
     return None

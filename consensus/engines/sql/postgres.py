@@ -1,31 +1,36 @@
 """The log in PostgreSQL. Needs `quorate[postgres]`.
 
 Each call is one statement that commits by itself, so a paused node holds no lock. `postgres_schema.py` has the SQL.
-One connection signs and sends hints. The other does the rest, and listens for hints.
+One line (`postgres_lines.py`) signs and sends hints. The other does the rest, and listens for hints.
 """
 
 import asyncio
 import logging
+import re
 import secrets
 import struct
 import zlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from math import inf
+from time import monotonic
+from typing import Any
+from urllib.parse import quote
 
 import asyncpg
 
 from quorate.consensus.store import SessionInfo
 
-from .port import FORMAT, DatabaseProblem, Identity, Row, SnapshotId, View
-from .postgres_connector import Connector
-from .postgres_schema import creation, find, find_log, quoted
+from .port import FORMAT, DatabaseProblem, Identity, Password, Row, SnapshotId, View
+from .postgres_connector import INCOMPLETE
+from .postgres_line import Connection, Line
+from .postgres_lines import Lines, patiently
+from .postgres_schema import OUTDATED, READERS, creation, find, find_log, quoted, upgrade
 from .postgres_url import read_url
 
 log = logging.getLogger("quorate.consensus")
 
-T = TypeVar("T")
-
+PASSWORD_S = 120.0  # for which a watchdog keeps a password from a function
 HINT_GAP_S = 0.02  # between two hints of one node
 HINT_TIMEOUT_S = 1.0  # signs wait behind a hint
 LAST_HINT_S = 0.1  # `close` waits this long for a hint to leave
@@ -44,13 +49,29 @@ class PostgresLog:
     proves_deaths = False
     detects_restores = True
 
-    def __init__(self, url: str) -> None:
-        self.url = url  # with the password
-        self._connector = Connector(read_url(url))
-        self._main = _Line(self._connector)
-        self._signs = _Line(self._connector)
-        self._hints = _Hints(self._main, self._signs)
+    def __init__(self, url: str, password: Password | None = None) -> None:
+        self.lines = Lines(read_url(url), password)  # the node's states may use them too
+        self.cookie_exposure = ""
+        self._url = url
+        self._url_due = inf
+        self._connector = self.lines.connector
+        self._main, self._signs = self.lines.main, self.lines.signs
+        self._hints = _Hints(self.lines)
         self._schema: str | None = None  # once the tables are found, it does not change
+
+    @property
+    def url(self) -> str:
+        """With the password, for a watchdog. That cannot call a function, so reading this keeps a recent result in it."""
+        if self._connector.password is not None and not self.lines.closed and monotonic() > self._url_due:
+            self._url_due = monotonic() + PASSWORD_S
+            self.lines.start(self._renew_url())
+        return self._url
+
+    async def _renew_url(self) -> None:
+        with suppress(Exception):  # a login reports it
+            password = quote(await self._connector.ask_password() or "", safe="")
+            url = re.sub(r"[?&]password=[^&]*$", "", self._url.partition("#")[0])
+            self._url = f"{url}{'&' if '?' in url else '?'}password={password}"
 
     @property
     def where(self) -> str:
@@ -64,15 +85,23 @@ class PostgresLog:
         return await self._connector.own_host()
 
     async def open(self, proposed: Identity | None) -> Identity:
-        self._main.open()
-        self._signs.open()
+        self.lines.open()
         schema = await self._find(self._main, proposed)
-        heads = await self._main.fetch(f"SELECT * FROM {quoted(schema)}.quorate_head")
-        head = self._checked(heads)
+        statement = f"SELECT * FROM {quoted(schema)}.quorate_head"
+        head = self._checked(await patiently(lambda: self._main.fetch(statement)))
+        if proposed is not None and await self._main.fetch(OUTDATED, schema):
+            with suppress(DatabaseProblem):  # the earlier routines work too
+                await self._main.run(lambda connection: connection.execute(upgrade(schema)), writes=True)
+        if readers := ", ".join(name for (name,) in await self._main.fetch(READERS, schema)):
+            self.cookie_exposure = (
+                f"these roles can read it: {readers}. Run REVOKE ALL ON {quoted(schema)}.quorate_head FROM each, and from the "
+                "roles that it is a member of"
+            )
         return Identity(head["cluster"], head["cookie"].decode())
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._hints.report_to(changed)
+        self._url_due = -inf
         await self._signs.fetch("SELECT")  # a slow login must not use up the first lease
 
     async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
@@ -81,7 +110,7 @@ class PostgresLog:
         statement = f"SELECT * FROM {quoted(schema)}.quorate_read($1, $2, $3)"
         head = self._checked(await self._main.fetch(statement, schema, after, _array(s.id for s in sessions)))
         if head["standby"]:
-            self._main.drop()  # the next connection may reach the primary
+            self._main.renew()  # the next connection may reach the primary
             raise DatabaseProblem(
                 f"the database {self.where} is a read-only standby. Use the primary, or wait for the failover"
             )
@@ -108,7 +137,7 @@ class PostgresLog:
     async def sign(self, era: int, session: int, beat: int) -> bool:
         signed = await self._call(self._signs, "sign", era, session, beat) is not None
         if not signed:
-            self._signs.drop()  # it may lead to another server than the one whose era was read
+            self._signs.renew()  # it may lead to another server than the one whose era was read
         return signed
 
     async def begin_era(self, before: int, era: int) -> None:
@@ -122,7 +151,7 @@ class PostgresLog:
         statement = (
             f"SELECT data FROM {quoted(schema)}.quorate_snapshots WHERE (n, token, part) = ($1, $2, $3)"
         )
-        found = await self._main.fetch(statement, snapshot.n, snapshot.token, part)
+        found = await patiently(lambda: self._main.fetch(statement, snapshot.n, snapshot.token, part))
         return found[0]["data"] if found else None
 
     async def set_snapshot(self, era: int, snapshot: SnapshotId) -> bool:
@@ -132,19 +161,16 @@ class PostgresLog:
         return await self._call(self._main, "trim", era, below, revision, _array(living)) is not None
 
     async def close(self) -> None:
-        self._main.close()
         try:
             await self._hints.close()
         finally:
-            self._signs.close()
-        await self._main.wait_closed()
-        await self._signs.wait_closed()
+            await self.lines.close()
 
-    async def _find(self, line: "_Line", proposed: Identity | None = None) -> str:
+    async def _find(self, line: Line, proposed: Identity | None = None) -> str:
         """Returns the schema that has the tables. With `proposed`, it makes them if needed."""
         path = (self._schema,) if self._schema else self._connector.url.schemas
         schema, exists = await line.run(lambda connection: find_log(connection, path))
-        if not path and line.pooled:
+        if not path and self._connector.pooled:
             await self._warn_if_set_otherwise(line, schema)
         if not exists:
             if proposed is None:
@@ -157,7 +183,7 @@ class PostgresLog:
         self._schema = schema
         return schema
 
-    async def _warn_if_set_otherwise(self, line: "_Line", schema: str) -> None:
+    async def _warn_if_set_otherwise(self, line: Line, schema: str) -> None:
         """Applications that only a pooler's `connect_query` keeps apart would share one store."""
         other, _ = await line.run(lambda connection: find(connection, (), "quorate_head"))
         if other != schema:
@@ -167,7 +193,7 @@ class PostgresLog:
                 *(self.where, schema, other, schema, other),
             )
 
-    async def _call(self, line: "_Line", procedure: str, *arguments: object) -> int | None:
+    async def _call(self, line: Line, procedure: str, *arguments: object) -> int | None:
         schema = self._schema or await self._find(line)
         places = ", ".join(f"${place}" for place in range(1, len(arguments) + 2))
         statement = f"CALL {quoted(schema)}.quorate_{procedure}({places}, NULL)"
@@ -185,126 +211,16 @@ class PostgresLog:
         return heads[0]
 
     def _incomplete(self) -> DatabaseProblem:
-        return DatabaseProblem(
-            f"the store in {self.where} lacks rows or primary keys. If no restore is under way, restore the whole schema"
-        )
-
-
-class _Line:
-    """At most one connection, with one statement at a time. Any failure closes it, and the next statement connects again.
-
-    A login outlives a cancelled statement, because it may be slower than every statement's limit. It may also never end, so
-    the next statement starts another, and the first to succeed is used. Every second login is given up after two more have
-    begun, every fourth after four, and so on. So few are open, and some get as long as they need.
-    """
-
-    def __init__(self, connector: Connector) -> None:
-        self._connector = connector
-        self._turn = asyncio.Lock()
-        self._warnings: list[str] = []
-        self._closed = False
-        self._attempts = 0
-        self._logins: dict[asyncio.Task[Exception | None], int] = {}  # with the attempt that ends each
-        self.connection: Any = None
-
-    @property
-    def pooled(self) -> bool:
-        return self._connector.pooled
-
-    def fetch(self, statement: str, *arguments: object, writes: bool = False) -> Awaitable[Any]:
-        return self.run(lambda connection: connection.fetch(statement, *arguments), writes=writes)
-
-    async def run(self, action: Callable[[Any], Awaitable[T]], *, writes: bool = False) -> T:
-        async with self._turn:
-            sent = False
-            try:
-                if self.connection is None or self.connection.is_closed():
-                    await self._connect()
-                sent = True
-                self._warnings.clear()
-                result = await action(self.connection)
-            except BaseException as error:
-                # This also withdraws the cancel request that asyncpg is about to send. That would end a wait for a
-                # synchronous standby, and show other nodes a row that the standby lacks.
-                if sent:
-                    self.drop()
-                if not isinstance(error, Exception):
-                    raise
-                raise self._connector.problem(error, sent=sent, writes=writes) from None
-            if writes and self._warnings:
-                raise DatabaseProblem(
-                    f"the database {self._connector.url.where} gave a warning, so the write may not be durable "
-                    f"({self._warnings[0]})",
-                    in_doubt=True,
-                )
-            return result
-
-    def drop(self) -> None:
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            connection.terminate()
-
-    def open(self) -> None:
-        self._closed = False
-
-    def close(self) -> None:
-        self._closed = True
-        self.drop()
-        for login in self._logins:
-            login.cancel()
-
-    async def wait_closed(self) -> None:
-        if self._logins:
-            await asyncio.wait(self._logins)
-
-    async def _connect(self) -> None:
-        self.drop()
-        if not self._closed:
-            self._start_login()
-        while self.connection is None:
-            if self._closed or not self._logins:
-                raise ConnectionAbortedError("the node has closed it")
-            ended, _ = await asyncio.wait(self._logins, return_when=asyncio.FIRST_COMPLETED)
-            for login in ended:
-                if self.connection is None and not login.cancelled() and (error := login.result()):
-                    raise error
-
-    def _start_login(self) -> None:
-        self._attempts += 1
-        for login, last in self._logins.items():
-            if last <= self._attempts:
-                login.cancel()
-        login = asyncio.create_task(self._log_in(), name="quorate login")
-        lowest_bit = self._attempts & -self._attempts
-        self._logins[login] = self._attempts + 2 * lowest_bit
-        login.add_done_callback(self._logins.pop)
-
-    async def _log_in(self) -> Exception | None:
-        try:
-            connection = await self._connector.connect()
-            connection.add_log_listener(self._on_message)
-        except Exception as error:  # noqa: BLE001 - a statement raises it, if one still waits
-            return error
-        if self._closed or self.connection is not None:
-            connection.terminate()
-            return None
-        self.connection = connection
-        for login in self._logins:
-            if login is not asyncio.current_task():
-                login.cancel()
-        return None
-
-    def _on_message(self, connection: object, message: Any) -> None:
-        if message.severity_en == "WARNING":
-            self._warnings.append(message.message)
+        return DatabaseProblem(f"the database {self.where} {INCOMPLETE}")
 
 
 class _Hints:
     """Tells the other nodes that the log has grown, with NOTIFY. A lost hint only delays them until their next read."""
 
-    def __init__(self, listener: _Line, sender: _Line) -> None:
-        self._listener = listener
-        self._sender = sender
+    def __init__(self, lines: Lines) -> None:
+        self._connector = lines.connector
+        self._listener = lines.main
+        self._sender = lines.signs
         self._own = secrets.token_hex(8)
         self._changed: Callable[[], None] | None = None
         self._listening: Any = None  # the connection that has run LISTEN
@@ -321,7 +237,7 @@ class _Hints:
 
     async def listen(self, schema: str) -> None:
         """Listens if that is wanted and not yet done, and tests it with a hint from the other connection."""
-        if self._changed is None or self._listener.pooled:
+        if self._changed is None or self._connector.pooled:
             return
         if self._listening is None or self._listening.is_closed():
             await self._listener.run(lambda connection: self._listen_on(connection, schema))
@@ -341,11 +257,11 @@ class _Hints:
                 task.cancel()
             await asyncio.wait([task])
 
-    async def _listen_on(self, connection: Any, schema: str) -> None:
-        if not self._listener.pooled:  # a pooler would pass the hints to its other clients
-            self._listening = connection
+    async def _listen_on(self, connection: Connection, schema: str) -> None:
+        if not self._connector.pooled:  # a pooler would pass the hints to its other clients
+            self._listening = connection.driver
             with suppress(asyncpg.PostgresError):  # reads work without it
-                await connection.add_listener(_channel(schema), self._on_hint)
+                await connection.driver.add_listener(_channel(schema), self._on_hint)
                 self.send(schema)
 
     async def _send(self, channel: str) -> None:
@@ -358,7 +274,7 @@ class _Hints:
                 self._test_again()
             await asyncio.sleep(HINT_GAP_S)
 
-    async def _notify(self, connection: Any, channel: str) -> None:
+    async def _notify(self, connection: Connection, channel: str) -> None:
         """A refused hint must not cost the connection that signs."""
         with suppress(asyncpg.PostgresError):
             try:

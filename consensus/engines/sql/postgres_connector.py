@@ -1,20 +1,35 @@
 """Makes connections to PostgreSQL, for the log and for states, and says what their errors mean."""
 
 import asyncio
+import inspect
 import ipaddress
+import logging
 import os
 import socket
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import cycle
+from math import inf
+from time import monotonic
 from typing import Any
 
 import asyncpg
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.routes import source_towards
+from quorate.core.values.passwords import without_quoted_passwords
 
-from .port import DatabaseProblem
+from .port import REFUSED_S, DatabaseProblem, Password
 from .postgres_url import WHY_HIDDEN, Host, PostgresUrl
+
+log = logging.getLogger("quorate.consensus")
+
+STARVED_S = 1.0  # for a statement that needs neither a lock nor the disk
+WARN_S = 60.0  # between two warnings of a starved pooler
+INCOMPLETE = (
+    "has tables quorate_* that lack rows or indexes. If no restore is under way, restore the whole schema"
+)
 
 # By SQLSTATE, or its beginning: what it means, and whether it lasts. After these errors, nothing was committed.
 _REFUSALS = {
@@ -38,8 +53,12 @@ _REFUSALS = {
         "has lost the store's tables. Restore them, or restart all nodes to begin with an empty store",
         False,
     ),
+    "42P10": (INCOMPLETE, False),
     "53100": ("is full. Free some space on its disk", False),
-    "53300": ("has too many connections. A node needs two: raise the limit, or use a pooler", False),
+    "53300": (
+        "has too many connections. A node uses up to four: raise max_connections, or use a pooler",
+        False,
+    ),
     "55P03": ("is blocked by a lock, or waits for a synchronous standby. See pg_stat_activity", False),
 }
 _BAD_PARAMETER = ("cannot be used with a parameter of its URL. Correct or remove it", True)
@@ -53,11 +72,29 @@ _POOLER_REFUSALS = {
 }
 
 
-class Connector:
-    """Connects to the writable host of a URL, and finds out whether a pooler stands in between."""
+class NotConnected(DatabaseProblem, ConnectionError):
+    """A login has failed."""
 
-    def __init__(self, url: PostgresUrl) -> None:
+
+class Contended(DatabaseProblem):
+    """Another transaction was in the way. Nothing was changed, and the connection is still good."""
+
+
+class _NoPassword(Exception):
+    """The function for the password has failed."""
+
+
+class Connector:
+    """Connects to the writable host of a URL, and finds out whether a pooler stands in between.
+
+    Unless the URL has a password, `password` is called for each login.
+    """
+
+    def __init__(self, url: PostgresUrl, password: Password | None = None) -> None:
         self.url = url
+        self.password = None if "password" in url.parameters else password
+        self._refused_since = inf  # of the logins after the last one that worked
+        self._warned_at = -inf
         self.pooled = url.pooled  # then a connection keeps nothing from one transaction to the next
         self._first = 0  # the host to try first
         self._tls: ssl.SSLContext | None = None
@@ -73,10 +110,48 @@ class Connector:
                     connection = await self._connect_to(hosts[index])
             except Exception as error:  # noqa: BLE001 - one of them is raised below
                 errors.append(error)
+                if self.password is None and _refusal_of_login(error) == _REFUSALS["28"]:
+                    self._refused_since = min(self._refused_since, monotonic())
             else:
-                self._first = index
+                self._first, self._refused_since = index, inf
                 return connection
         raise min(errors, key=lambda error: self.problem(error).lasting)
+
+    async def ask_password(self) -> str | None:
+        """Call the function, if there is one. A `def` runs in a thread."""
+        if self.password is None:
+            return None
+        try:
+            blocks = not inspect.iscoroutinefunction(self.password)
+            found: object = await asyncio.to_thread(self.password) if blocks else self.password()
+            if inspect.isawaitable(found):
+                found = await found
+        except Exception as error:  # noqa: BLE001 - the user's code
+            raise _NoPassword(f"{type(error).__name__}: {without_quoted_passwords(str(error))}") from None
+        if not isinstance(found, str):
+            raise _NoPassword(f"it must return a str, not {type(found).__name__}")
+        return found
+
+    @contextmanager
+    def expecting_prompt_reply(self, *, undecided: bool = False) -> Iterator[None]:
+        """Around a trivial statement. If that takes long, a pooler has not passed it on. `undecided`: there may be one."""
+        timer = asyncio.get_running_loop().call_later(STARVED_S, self._warn_of_pooler, undecided, monotonic())
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def _warn_of_pooler(self, undecided: bool, since: float) -> None:
+        now = monotonic()
+        paused = now > since + 1.1 * STARVED_S
+        if (self.pooled or undecided) and not paused and now > self._warned_at + WARN_S:
+            self._warned_at = now
+            log.warning(
+                "%s accepts logins, but statements wait. %s such as PgBouncer, which has no free connection to the server. "
+                "Singletons stop while a node cannot renew its session. Give Quorate a user of its own, and so a pool of its own, "
+                "or connect it directly",
+                *(self.url.where, "It is a pooler" if self.pooled else "It may be a pooler"),
+            )
 
     async def own_host(self) -> str:
         """The address of this machine on the route to the database. No packet is sent to the database."""
@@ -101,10 +176,19 @@ class Connector:
         if self.url.hidden and not sent:
             cause = f"{type(error).__name__}; {WHY_HIDDEN}"
         fatal = getattr(error, "severity_en", None) in ("FATAL", "PANIC")
-        return DatabaseProblem(
+        outdated = refusal == _REFUSALS["28"] and monotonic() >= self._refused_since + REFUSED_S
+        if outdated:
+            meaning += (
+                ". If the password has changed, restart this node, or pass a function as database_password="
+            )
+        contended = refusal in (_REFUSALS["40"], _REFUSALS["55P03"]) and not fatal
+        kind = NotConnected if not sent else Contended if contended else DatabaseProblem
+        return kind(
             f"the database {self.url.where} {meaning} ({cause})",
             in_doubt=sent and writes and (refusal is None or fatal),
             lasting=lasting,
+            needs_restart=outdated,
+            crowded=not sent and refusal == _REFUSALS["53300"],
         )
 
     async def _connect_to(self, host: Host) -> Any:
@@ -117,6 +201,7 @@ class Connector:
             self.url.dsn,
             host=host.name or None,
             port=host.port or None,
+            password=await self.ask_password(),
             ssl=self._tls,
             statement_cache_size=0 if pooled else 100,
             max_cached_statement_lifetime=0,
@@ -125,8 +210,9 @@ class Connector:
             FORK_GUARD.add(connection._transport.get_extra_info("socket").fileno())
             # A pooler invents the process id that it reports at the login.
             probe = f"SELECT WHERE pg_backend_pid() = {connection.get_server_pid()}"
-            if pooled or await connection.execute(probe) == "SELECT 1":
-                return connection
+            with self.expecting_prompt_reply(undecided=True):
+                if pooled or await connection.execute(probe) == "SELECT 1":
+                    return connection
         except BaseException:
             connection.terminate()
             raise
@@ -154,6 +240,8 @@ def _refusal(error: Exception) -> tuple[str, bool] | None:
 
 
 def _refusal_of_login(error: Exception) -> tuple[str, bool] | None:
+    if isinstance(error, _NoPassword):
+        return "needs a password, but the function in database_password has failed", False
     if isinstance(error, ssl.SSLCertVerificationError):
         return "has a certificate that cannot be verified. Check the host's name and sslrootcert", True
     if isinstance(error, asyncpg.TargetServerAttributeNotMatched):

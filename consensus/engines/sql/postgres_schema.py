@@ -14,6 +14,7 @@ from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
 
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
+REVISION = 2  # of the routines. Within a format, all revisions have the same arguments and effects
 
 _PATH = "coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[])"
 # NULL stands for the value at the login.
@@ -58,6 +59,13 @@ ALTER TABLE quorate_log SET (vacuum_truncate = false);
 ALTER TABLE quorate_signs SET (vacuum_truncate = false);
 """
 
+
+def _locks(tables: str) -> str:
+    """Locks tables in the order in which `pg_restore --clean` drops them, so that the two cannot deadlock."""
+    names = ", ".join(f"quorate_{name}" for name in sorted(tables.split(), reverse=True))
+    return f"LOCK {names} IN ACCESS SHARE MODE;"
+
+
 # A restore makes the primary keys after it has loaded the rows, so they show that the tables are complete.
 _READ = f"""
 CREATE OR REPLACE FUNCTION quorate_read(_schema text, _after bigint, _sessions text) RETURNS TABLE (
@@ -65,9 +73,11 @@ CREATE OR REPLACE FUNCTION quorate_read(_schema text, _after bigint, _sessions t
     last bigint, snapshot_n bigint, snapshot_token bigint, snapshot_bytes bigint, anchor bytea, rows bytea, beats bytea
 ) LANGUAGE plpgsql AS $body$
 #variable_conflict use_column
+-- revision {REVISION}
 DECLARE _complete boolean;
 BEGIN
     PERFORM {_PLANS};
+    {_locks("head log signs")}
     _complete := to_regclass('quorate_log_pkey') IS NOT NULL AND to_regclass('quorate_signs_pkey') IS NOT NULL
         AND to_regclass('quorate_snapshots_pkey') IS NOT NULL;
     RETURN QUERY SELECT format, pg_is_in_recovery(), _complete, cluster, era, server = {_SERVER},
@@ -109,6 +119,7 @@ END $body$;
 
 
 _APPEND = f"""
+    {_locks("head log")}
     -- The lock lasts until the commit, so rows become visible in order.
     PERFORM {_CURRENT} FOR UPDATE;
     IF NOT FOUND THEN RETURN; END IF;
@@ -116,6 +127,7 @@ _APPEND = f"""
     RETURNING n INTO _result;
 """
 _SIGN = f"""
+    {_locks("head signs")}
     PERFORM pg_advisory_xact_lock(hashint8extended(_session, 'quorate_signs'::regclass::bigint));
     PERFORM {_CURRENT};
     IF NOT FOUND THEN RETURN; END IF;
@@ -139,6 +151,7 @@ _SET_SNAPSHOT = f"""
     _result := _n;
 """
 _TRIM = f"""
+    {_locks("head log signs snapshots")}
     PERFORM {_CURRENT};
     IF NOT FOUND THEN RETURN; END IF;
     -- The last row stays, because it numbers the next. Bisection finds the first without visiting the deleted ones.
@@ -176,6 +189,23 @@ _ROUTINES = (
         " _first bigint := 1; _high bigint; _end bigint; _sign record; _kept bigint[] := _living::bigint[];",
     ),
 )
+# Whether the routines are of an earlier revision, and this role may replace them.
+OUTDATED = f"""
+SELECT FROM pg_proc JOIN pg_namespace s ON s.oid = pronamespace WHERE nspname = $1 AND proname = 'quorate_read'
+AND coalesce(substring(prosrc FROM '-- revision ([0-9]+)')::integer, 1) < {REVISION}
+AND pg_has_role(proowner, 'USAGE') AND has_schema_privilege(s.oid, 'CREATE')
+"""
+# The roles that can read the cookie, and are neither administrators nor nodes. A node's role has a login, and may write the store.
+READERS = """
+SELECT quote_ident(rolname) FROM pg_roles r, pg_class c JOIN pg_namespace s ON s.oid = relnamespace
+WHERE nspname = $1 AND relname = 'quorate_head' AND rolname !~ '^pg_'
+AND has_schema_privilege(r.oid, s.oid, 'USAGE') AND has_column_privilege(r.oid, c.oid, 'cookie', 'SELECT')
+AND NOT pg_has_role(r.oid, relowner, 'MEMBER')
+AND NOT (has_table_privilege(r.oid, c.oid, 'UPDATE') AND (
+    rolcanlogin OR EXISTS (SELECT FROM pg_roles node WHERE rolcanlogin AND NOT rolsuper
+        AND NOT pg_has_role(node.oid, relowner, 'MEMBER') AND pg_has_role(node.oid, r.oid, 'USAGE'))
+)) ORDER BY 1 LIMIT 10
+"""
 
 
 def quoted(name: str) -> str:
@@ -207,6 +237,7 @@ def entrance(schema: str) -> str:
     name = f"convert_from({_literal(schema.encode())}, 'UTF8')"
     return f"""
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+SET LOCAL lock_timeout = 0;
 SELECT pg_advisory_xact_lock(hashtext('quorate ' || {name})), {DURABLY};
 DO $$ BEGIN
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN
@@ -234,6 +265,11 @@ DO $$ BEGIN
     INSERT INTO quorate_log SELECT 1, era, 0, '' FROM quorate_head;
 END $$
 """
+
+
+def upgrade(schema: str) -> str:
+    """A script that replaces the routines by those of this revision."""
+    return entrance(schema) + "".join(_ROUTINES)
 
 
 def _literal(data: bytes) -> str:

@@ -303,8 +303,9 @@ def test_a_batch_in_postgres_gives_up_at_a_locked_part(address: str | None, valu
                 assert await asyncio.wait_for(store.save_all(writes), 5) == [False, False]
             assert [await store.read(one, b"") for one in owners] == [(since, {b"p": b"0"})] * 2
             assert await store.save_all(writes[1:]) == [True]
-            async with store._connection() as connection:
-                assert await connection.fetchval("SHOW lock_timeout") == "0"
+            await other.execute("ROLLBACK")
+            for _ in range(5):  # a pooler takes its connections in turn
+                assert await other.fetchval("SHOW lock_timeout") == "0"
 
     run(main())
 

@@ -207,16 +207,9 @@ def test_applications_with_their_own_schemas_share_a_database(place, either):
         assert await log.open(Identity(own, query)) == (own, query)
         assert (await log.read(0, [])).cluster == own
         for number, changes in enumerate([{}, {b"a": b"first"}, {b"a": own}]):
-            await until(lambda number=number, changes=changes: save(states, Fence(0, 1, number), changes))
+            await states.save(b"owner", b"", Fence(0, 1, number), changes)
         assert await asyncio.gather(*(states.load(b"owner", b"") for _ in range(3))) == [{b"a": own}] * 3
         assert await states.fences() == {b"owner": await states.fence(b"owner")}
-
-    async def save(states, fence, changes):
-        with suppress(
-            asyncpg.InterfaceError, asyncpg.ConnectionDoesNotExistError, asyncpg.InternalClientError
-        ):
-            await states.save(b"owner", b"", fence, changes)  # a stall of three seconds ends its transaction
-            return True
 
     async def main():
         for form in ("schema=A \"'$$\\{", "search_path=$user,b", "options=-c%20search_path%3Dc"):
@@ -442,8 +435,9 @@ def test_a_write_that_a_synchronous_standby_lacks_is_never_confirmed(place):
         append = asyncio.create_task(log.append(era, 1, b"row"))
         await until(lambda: admin.fetch(f"SELECT {waiting}"))
         append.cancel()
+        other = place.log(address)
         for _ in range(20):  # a cancel request would make the row visible
-            assert (await log.read(0, [])).last == 1
+            assert (await other.read(0, [])).last == 1
         assert append.cancelled()
 
     place.run(main)

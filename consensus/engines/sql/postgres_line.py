@@ -1,0 +1,259 @@
+"""One of a node's connections to PostgreSQL, and the guards of each statement. `postgres_lines.py` has all of them together."""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from math import inf
+from time import monotonic
+from typing import Any, Protocol, TypeVar
+
+import asyncpg
+
+from .port import DatabaseProblem
+from .postgres_connector import Connector, Contended
+
+T = TypeVar("T")
+
+NEXT_LOGIN_S = 2.0  # after a login that was refused while others are connected, or that has no reply
+LOGOUT_S = 0.25
+# A server does not notice that the client of a waiting statement has left. The routines of the log set their own limit.
+LOCK_TIMEOUT = "lock_timeout = '100ms'"
+# A pooler keeps no settings, and a statement locks its tables before it could change any.
+BEGIN_READ = f"""
+BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL {LOCK_TIMEOUT}; SET LOCAL idle_in_transaction_session_timeout = '3s'
+"""
+
+
+class Connection:
+    """A connection of asyncpg. Its statements begin with its `tag`, by which `pg_stat_activity` shows them, also behind a pooler."""
+
+    def __init__(self, driver: Any, *, pooled: bool) -> None:
+        self.driver = driver
+        self.pooled = pooled
+        self.tag = f"/* {secrets.token_hex(8)} */"
+        self.warnings: list[str] = []
+        self._described: dict[str, Any] = {}
+        driver.add_log_listener(self._on_message)
+
+    async def execute(self, script: str) -> None:
+        """Run statements as one message, and one transaction."""
+        await self.driver.execute(self.tag + script)
+
+    async def fetch(self, statement: str, *arguments: object) -> Any:
+        if not self.pooled:
+            return await self.driver.fetch(self.tag + statement, *arguments)
+        return await (await self._describe(statement)).fetch(*arguments)
+
+    async def read(self, statement: str, *arguments: object) -> Any:
+        """`fetch` that soon gives up at a locked table, also behind a pooler."""
+        if not self.pooled:
+            return await self.fetch(statement, *arguments)
+        described = await self._describe(statement)
+        return await self._briefly(lambda: described.fetch(*arguments))
+
+    async def _describe(self, statement: str) -> Any:
+        """Ask for a statement's types only once, because the server then waits for the node with the tables locked.
+
+        The transaction also undoes the setting that asyncpg changes for that.
+        """
+        if statement not in self._described:
+            self._described[statement] = await self._briefly(
+                lambda: self.driver.prepare(self.tag + statement, name="")
+            )
+        return self._described[statement]
+
+    async def _briefly(self, work: Callable[[], Awaitable[T]]) -> T:
+        await self.execute(BEGIN_READ)
+        try:
+            result = await work()
+        except asyncpg.PostgresError:
+            with suppress(Exception):  # the error may have closed the connection
+                await self.execute("ROLLBACK")
+            raise
+        await self.execute("ROLLBACK")
+        return result
+
+    def _on_message(self, driver: object, message: Any) -> None:
+        if message.severity_en == "WARNING":
+            self.warnings.append(message.message)
+
+
+Action = Callable[[Connection], Awaitable[T]]
+
+
+class Group(Protocol):
+    """What a `Line` needs of `Lines`, which describes it."""
+
+    connector: Connector
+    closed: bool
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
+
+    async def log_in(self, line: "Line") -> Connection: ...
+
+    def lender(self) -> "Line | None": ...
+
+    def abandoned(self, line: "Line", statement: asyncio.Task[Any]) -> None: ...
+
+    def drop(self, connection: Connection) -> None: ...
+
+
+class Line:
+    """At most one connection, with one statement at a time. It connects when needed, and again after a failure.
+
+    A statement outlives a cancelled caller, and keeps the line. Closing the connection would leave its process on the server.
+    A cancel request would end a wait for a synchronous standby, and show other nodes a row that the standby lacks.
+
+    A login outlives its caller too, because it may be slower than every statement's limit. It may also never end, so
+    the next statement starts another, and the first to succeed is used. Every second login is given up after two more have
+    begun, every fourth after four, and so on. So few are open, and some get as long as they need.
+    """
+
+    def __init__(self, group: Group) -> None:
+        self.connection: Connection | None = None
+        self._group = group
+        self._turn = asyncio.Lock()
+        self._outdated: Connection | None = None
+        self._attempts = 0
+        self._refused_at = -inf
+        self._logins: dict[asyncio.Task[Exception | None], int] = {}  # with the attempt that ends each
+
+    @property
+    def busy(self) -> bool:
+        return self._turn.locked()
+
+    @property
+    def connected(self) -> bool:
+        return self.connection is not None and not self.connection.driver.is_closed()
+
+    def fetch(self, statement: str, *arguments: object, writes: bool = False) -> Awaitable[Any]:
+        return self.run(lambda connection: connection.fetch(statement, *arguments), writes=writes)
+
+    async def run(self, action: Action[T], *, writes: bool = False) -> T:
+        """Raises `DatabaseProblem`, also if the action `writes`, and the server warns that the commit is not replicated."""
+        await self._turn.acquire()
+        try:
+            connection = await self._connect()
+        except BaseException:
+            self._turn.release()
+            raise
+        statement = self._group.start(self._perform(connection, action, writes=writes))
+        statement.add_done_callback(lambda _: self._turn.release())
+        try:
+            await asyncio.wait([statement])
+        except asyncio.CancelledError:
+            self._group.abandoned(self, statement)
+            raise
+        result = self._closed(sent=True, writes=writes) if statement.cancelled() else statement.result()
+        if isinstance(result, DatabaseProblem):
+            raise result
+        return result
+
+    def renew(self) -> None:
+        """Use a new connection for the next statement, because the URL may lead to another server by now."""
+        self._outdated = self.connection
+
+    def drop(self, successor: Connection | None = None) -> None:
+        """Close the connection immediately, which fails its statement."""
+        connection, self.connection = self.connection, successor
+        if connection is not None:
+            self._group.drop(connection)
+
+    def take(self) -> Connection | None:
+        """Remove the connection for another line, unless it is in use."""
+        return None if self.busy else self._take()
+
+    async def lend(self) -> Connection | None:
+        """Remove the connection for another line, when it is no longer in use."""
+        async with self._turn:
+            return self._take()
+
+    def _take(self) -> Connection | None:
+        if not self.connected:
+            return None
+        connection, self.connection = self.connection, None
+        return connection
+
+    async def _perform(
+        self, connection: Connection, action: Action[T], *, writes: bool
+    ) -> T | DatabaseProblem:
+        connector = self._group.connector
+        connection.warnings.clear()
+        try:
+            result = await action(connection)
+        except Exception as error:  # noqa: BLE001 - asyncpg's errors have no common base
+            problem = connector.problem(error, sent=True, writes=writes)
+            usable = isinstance(problem, Contended) and self.connected and self.connection is connection
+            if not usable:
+                await self._log_out(connection)
+            return problem
+        if writes and connection.warnings:
+            return DatabaseProblem(
+                f"the database {connector.url.where} gave a warning, so the write may not be durable "
+                f"({connection.warnings[0]})",
+                in_doubt=True,
+            )
+        return result
+
+    async def _log_out(self, connection: Connection) -> None:
+        """Wait until the server has closed it, so that it does not count beside the next one."""
+        try:
+            with suppress(Exception):
+                async with asyncio.timeout(LOGOUT_S):
+                    await connection.driver.close()
+        finally:
+            if self.connection is connection:
+                self.drop()
+
+    async def _connect(self) -> Connection:
+        if self.connection is not None and (self.connection is self._outdated or not self.connected):
+            await self._log_out(self.connection)
+        while self.connection is None:
+            if self._group.closed:
+                raise self._closed()
+            if monotonic() < self._refused_at + NEXT_LOGIN_S and (lender := self._group.lender()):
+                if lent := await lender.lend():
+                    self.drop(lent)
+            elif error := await self._try_login():
+                problem = self._group.connector.problem(error)
+                if not ((problem.crowded or problem.lasting) and self._group.lender()):
+                    raise problem
+                self._refused_at = monotonic()
+        return self.connection
+
+    def _closed(self, *, sent: bool = False, writes: bool = False) -> DatabaseProblem:
+        error = ConnectionAbortedError("the node has closed it")
+        return self._group.connector.problem(error, sent=sent, writes=writes)
+
+    async def _try_login(self) -> Exception | None:
+        self._attempts += 1
+        for login, last in self._logins.items():
+            if last <= self._attempts:
+                login.cancel()
+        login = self._group.start(self._log_in())
+        lowest_bit = self._attempts & -self._attempts
+        self._logins[login] = self._attempts + 2 * lowest_bit
+        login.add_done_callback(self._logins.pop)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(NEXT_LOGIN_S):
+                while self.connection is None and self._logins:
+                    ended, _ = await asyncio.wait(self._logins, return_when=asyncio.FIRST_COMPLETED)
+                    for login in ended:
+                        if not self.connected and not login.cancelled() and (error := login.result()):
+                            return error
+        return None
+
+    async def _log_in(self) -> Exception | None:
+        try:
+            connection = await self._group.log_in(self)
+        except Exception as error:  # noqa: BLE001 - a statement raises it, if one still waits
+            return error
+        if self._group.closed or self.connection is not None:
+            self._group.drop(connection)
+            return None
+        self.connection = connection
+        for login in self._logins:
+            if login is not asyncio.current_task():
+                login.cancel()
+        return None

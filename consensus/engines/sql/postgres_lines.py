@@ -1,0 +1,247 @@
+"""All connections of a node to PostgreSQL. The log and the states use no others.
+
+    signs   one line renews the session, so that waits behind nothing else
+    main    one line appends to the log, and reads it
+    writes  of states: one line, or more with `connection_limit`
+    reads   of states: likewise
+
+If the server refuses a line its login, that line borrows the connection of another one, but never that of `signs`.
+
+A statement without a reply may be stalled on the server, or its connection may be dead. Only the second calls for a new connection.
+The *lookout*, which is the first line of `reads`, asks the server which it is. It can, because a read waits neither for a
+commit, nor long for a lock. So a stall does not raise the number of connections, as the server counts them.
+"""
+
+import asyncio
+import logging
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any, TypeVar
+
+import asyncpg
+
+from quorate.core import Backoff
+
+from .port import DatabaseProblem, Password
+from .postgres_connector import Connector, Contended
+from .postgres_line import LOCK_TIMEOUT, Action, Connection, Line
+from .postgres_url import PostgresUrl
+
+log = logging.getLogger("quorate.consensus")
+
+T = TypeVar("T")
+
+CONNECTIONS = 4  # of one node, unless its URL has a higher `connection_limit`
+PATIENCE_S = 8.0  # for a lock or a free connection. An owner of states gives up later, so it learns the cause
+LATE_S = 0.02  # before the first look for a statement, because a paused node may just not have read the reply
+PROMPT_S = 0.35  # after which the lookout's own connection counts as dead, early enough to save the session
+LOOK_S, BETWEEN_LOOKS_S = 2.0, 0.25
+RENEW_S = 3.0  # between the lookout's logins in a stall, which may be that of a deposed primary
+UNSEEN_S = 30.0  # for which a statement keeps its connection, while the server cannot be asked
+DROPPED = 32  # connections that are remembered until their processes are ended
+
+SETTINGS = f"SET {LOCK_TIMEOUT}; SET default_transaction_isolation = 'read committed'"
+_TAGGED = "FROM pg_stat_activity JOIN unnest($1::text[]) AS tag ON starts_with(query, tag) WHERE pid <> pg_backend_pid()"
+AT_WORK = f"""
+SELECT tag, format('process %s, wait_event %s', pid, coalesce(wait_event, 'none')) {_TAGGED}
+AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
+"""
+# Not one that may be committing.
+END = f"SELECT pg_terminate_backend(pid) {_TAGGED} AND (backend_xid IS NULL OR wait_event_type = 'Client')"
+
+
+def must_wait(problem: DatabaseProblem) -> bool:
+    """Whether a statement had no effect because it met a lock, or the server has no connection to spare."""
+    return problem.crowded or isinstance(problem, Contended)
+
+
+async def patiently(attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat an attempt while it `must_wait`. Others use the line in between."""
+    until, backoff = monotonic() + PATIENCE_S, Backoff(0.005, 0.5)
+    while True:
+        try:
+            return await attempt()
+        except DatabaseProblem as problem:
+            if not must_wait(problem) or monotonic() > until:
+                raise
+        await asyncio.sleep(backoff.next_s(random.SystemRandom().random()))
+
+
+class Lane:
+    """Lines for one kind of work. A further one connects only while the others are busy."""
+
+    def __init__(self, lines: Sequence[Line]) -> None:
+        self.lines = lines
+        self._free = list(lines)
+        self._room = asyncio.Semaphore(len(lines))
+
+    async def run(self, action: Action[T], *, writes: bool = False) -> T:
+        async with self._room:
+            line = min(self._free, key=lambda one: (one.busy, not one.connected))
+            self._free.remove(line)
+            try:
+                return await line.run(action, writes=writes)
+            finally:
+                self._free.append(line)
+
+
+@dataclass(slots=True)
+class _Abandoned:
+    """A statement whose caller has left."""
+
+    line: Line
+    connection: Connection
+    statement: asyncio.Task[Any]
+    seen_at: float
+    stalled: bool = False  # the server has shown it at work
+
+    @property
+    def lasts(self) -> bool:
+        return not self.statement.done() and self.line.connection is self.connection
+
+
+class Lines:
+    """The lines to one database, with one login. The constructor does no I/O."""
+
+    def __init__(self, url: PostgresUrl, password: Password | None = None) -> None:
+        self.connector = Connector(url, password)
+        self.closed = False
+        self.signs, self.main, self._lookout = Line(self), Line(self), Line(self)
+        self._for_states: list[Line] = []
+        self._used: set[Line] = set()  # those that have logged in
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._abandoned: list[_Abandoned] = []
+        self._watching: asyncio.Task[None] | None = None
+        self._dropped: deque[str] = deque(maxlen=DROPPED)  # tags
+
+    def lanes(self, connection_limit: int | None) -> tuple[Lane, Lane]:
+        """Make the lanes for the reads and the writes of states. Two connections are left for the log, wherever that is."""
+        limit = max(CONNECTIONS, connection_limit or 0, self.connector.url.connection_limit or 0)
+        self._for_states = lines = [self._lookout, *(Line(self) for _ in range(limit - 3))]
+        return Lane(lines[: len(lines) // 2]), Lane(lines[len(lines) // 2 :])
+
+    def open(self) -> None:
+        """Allow connections again after `close`."""
+        self.closed = False
+
+    async def close(self) -> None:
+        """Close all connections, without waiting for the server."""
+        self.closed = True
+        for line in (self.signs, self.main, self._lookout, *self._for_states):
+            line.drop()
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a coroutine until `close`."""
+        task = asyncio.create_task(work, name="quorate postgres", context=Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # For each line
+
+    async def log_in(self, line: Line) -> Connection:
+        """Raises the errors of asyncpg."""
+        connection = Connection(await self.connector.connect(), pooled=self.connector.pooled)
+        try:
+            if not connection.pooled:
+                await connection.execute(SETTINGS)
+            await self._end_dropped(connection)
+        except BaseException:
+            self.drop(connection)
+            raise
+        readers = self._for_states[: len(self._for_states) // 2]
+        if line in self._used and line not in readers:
+            for reader in readers:  # a deposed primary would go on replying to them
+                reader.renew()
+        self._used.add(line)
+        return connection
+
+    def lender(self) -> Line | None:
+        """A line whose connection another one may borrow."""
+        connected = (line for line in (*self._for_states, self.main) if line.connected)
+        return min(connected, key=lambda line: (line is self.main, line.busy), default=None)
+
+    def drop(self, connection: Connection) -> None:
+        """Close a connection. The server may not notice that, so its process is ended later."""
+        connection.driver.terminate()
+        self._dropped.append(connection.tag)
+
+    def abandoned(self, line: Line, statement: asyncio.Task[Any]) -> None:
+        """Free the line if its statement will never end."""
+        if line.connection is not None:
+            self._abandoned.append(_Abandoned(line, line.connection, statement, monotonic()))
+            if self._watching is None or self._watching.done():
+                self._watching = self.start(self._watch())
+
+    # The lookout
+
+    async def _watch(self) -> None:
+        await asyncio.sleep(LATE_S)
+        renewed_at = monotonic()
+        while asked := [one for one in self._abandoned if one.lasts]:
+            self._abandoned = list(asked)
+            if monotonic() > renewed_at + RENEW_S:
+                renewed_at = monotonic()
+                self._lookout.renew()
+            at_work = await self._look(asked)
+            for one in sorted(asked, key=lambda one: one.line is not self.signs):
+                if one.lasts:
+                    self._judge(one, at_work)
+            await asyncio.sleep(BETWEEN_LOOKS_S)
+        self._abandoned.clear()
+        if not self._for_states:
+            self._lookout.drop()
+
+    def _judge(self, one: _Abandoned, at_work: dict[str, str] | None) -> None:
+        if at_work is None:
+            if monotonic() > one.seen_at + UNSEEN_S:
+                one.line.drop()
+        elif (process := at_work.get(one.connection.tag)) is None:
+            one.line.drop(self._lookout.take())  # a login may take longer than the session has left
+        else:
+            if not any(other.stalled for other in self._abandoned):
+                log.warning(
+                    "a statement is stalled in the database %s (%s), and the node waits for it. Look in pg_stat_activity for a "
+                    "lock, a missing synchronous standby or a slow disk",
+                    *(self.connector.url.where, process),
+                )
+            one.seen_at, one.stalled = monotonic(), True
+
+    async def _look(self, asked: Sequence[_Abandoned]) -> dict[str, str] | None:
+        """Describe the processes that work on these statements, by tag. None if the server cannot be asked."""
+
+        async def look(connection: Connection) -> dict[str, str]:
+            with self.connector.expecting_prompt_reply():
+                at_work = dict(await connection.fetch(AT_WORK, [one.connection.tag for one in asked]))
+            self._dropped += (
+                one.connection.tag for one in asked if one.lasts and one.connection.tag not in at_work
+            )
+            await self._end_dropped(connection)
+            return at_work
+
+        doubted = self._lookout.connected and not any(one.stalled for one in asked)
+        for limit_s in (PROMPT_S, LOOK_S) if doubted else (LOOK_S,):
+            try:
+                with suppress(DatabaseProblem):
+                    async with asyncio.timeout(limit_s):
+                        return await self._lookout.run(look)
+            except TimeoutError:
+                self._lookout.drop()
+        return None
+
+    async def _end_dropped(self, connection: Connection) -> None:
+        """A pooler's processes are its own."""
+        tags = list(self._dropped)
+        self._dropped.clear()
+        if tags and not connection.pooled:
+            with suppress(asyncpg.InsufficientPrivilegeError):
+                await connection.fetch(END, tags)

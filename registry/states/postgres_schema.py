@@ -1,0 +1,142 @@
+"""The tables of states in PostgreSQL, which belong to the stored format, and the statements on them.
+
+A restore makes a table's index after it has loaded the rows, so the indexes show that the tables are complete. A read looks for
+them, and a write needs them for its `ON CONFLICT`.
+
+Each statement names its schema, because a pooler keeps no search path.
+"""
+
+from functools import lru_cache
+
+from quorate.consensus.engines.sql.postgres_schema import DURABLY
+
+# Logical replication needs primary keys, and an index of hashes cannot be one. So each table gets a column for that alone. Earlier
+# versions go on working, because it comes last and has a default.
+PRIMARY_KEY = "ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
+TABLES = """
+SELECT relname FROM pg_class WHERE relname IN ('quorate_fences', 'quorate_parts')
+AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
+"""
+WITHOUT_IDENTITY = f"""{TABLES} AND relreplident = 'd'
+AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = pg_class.oid AND indisprimary)
+"""
+# Names may be longer than an entry of an index, so their hashes are indexed. The lock keeps nodes that begin together apart.
+# If only some of this exists, a restore is making the rest.
+CREATION = f"""
+SELECT pg_advisory_xact_lock(hashtext('quorate_parts'));
+DO $$ BEGIN
+    IF EXISTS ({TABLES.replace("$1", "current_schema()")}) THEN RETURN; END IF;
+    CREATE TABLE quorate_fences (owner bytea NOT NULL, fence text COLLATE "C" NOT NULL);
+    CREATE TABLE quorate_parts (owner bytea NOT NULL, key bytea NOT NULL, part bytea NOT NULL, value bytea NOT NULL);
+    ALTER TABLE quorate_fences {PRIMARY_KEY};
+    ALTER TABLE quorate_parts {PRIMARY_KEY};
+    CREATE UNIQUE INDEX quorate_fences_index ON quorate_fences (sha256(owner));
+    CREATE UNIQUE INDEX quorate_parts_index ON quorate_parts (sha256(owner), sha256(key), sha256(part));
+END $$
+"""
+REWRITE_BYTES = 32 * 1024 * 1024  # of a table with its indexes; all writes wait while it is rewritten
+# One statement, so a paused node holds no lock. It locks in the order of a read. A table is not rewritten if it is large, or if
+# it may have subscribers, which would stop at an unknown column. Its whole rows identify it then.
+MIGRATION = f"""
+DO $$ DECLARE one name; BEGIN
+    SET LOCAL lock_timeout = '2s';
+    LOCK quorate_fences, quorate_parts;
+    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY.replace("$1", "current_schema()")}) LOOP
+        IF pg_total_relation_size(one::regclass) > {REWRITE_BYTES} OR pg_relation_size(one::regclass) > 0 AND EXISTS (
+            SELECT FROM pg_publication_tables WHERE tablename = one AND schemaname = ANY (current_schemas(false))
+        ) THEN
+            EXECUTE format('ALTER TABLE %I REPLICA IDENTITY FULL', one);
+        ELSE
+            EXECUTE format('ALTER TABLE %I {PRIMARY_KEY}', one);
+        END IF;
+    END LOOP;
+END $$
+"""
+WITH_FULL_IDENTITY = f"{TABLES} AND relname = ANY ($2::text[]) AND relreplident = 'f'"
+
+# $1 is the schema. The catalog is read with the snapshot of the rows.
+COMPLETE = """
+SELECT count(*) = 2 AS complete FROM pg_class WHERE relname IN ('quorate_fences_index', 'quorate_parts_index')
+AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
+"""
+FENCES = "SELECT owner, fence FROM {schema}.quorate_fences"
+# One statement has one snapshot, of one server. A row without a part has the fence, and a key of NULL asks only for that.
+STATES = """
+SELECT place, part, value FROM unnest((SELECT $2::bytea[]), (SELECT $3::bytea[])) WITH ORDINALITY AS given (owner, key, place),
+LATERAL (
+    SELECT NULL, convert_to(fence, 'UTF8') FROM {schema}.quorate_fences WHERE sha256(owner) = sha256(given.owner)
+    UNION ALL SELECT part, value FROM {schema}.quorate_parts
+    WHERE given.key IS NOT NULL AND sha256(owner) = sha256(given.owner) AND sha256(key) = sha256(given.key) OFFSET 0
+) AS stored (part, value)
+"""
+# One step in the index for each key, however many parts it has. $3 is the hash of the last key that was listed.
+KEYS = """
+WITH RECURSIVE found (key) AS (
+    (SELECT key FROM {schema}.quorate_parts WHERE sha256(owner) = sha256($2) AND sha256(key) > $3 ORDER BY sha256(key) LIMIT 1)
+    UNION ALL SELECT (
+        SELECT next.key FROM {schema}.quorate_parts AS next
+        WHERE sha256(owner) = sha256($2) AND sha256(next.key) > sha256(found.key) ORDER BY sha256(next.key) LIMIT 1
+    ) FROM found WHERE key IS NOT NULL
+)
+SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $4)
+"""
+
+# The owners are $1 to $3, and each change names its owner by its place there. A fence that another transaction has locked is left out,
+# so two batches cannot deadlock. So is one that has changed since the snapshot, which has another ctid. A locked part cannot be left
+# out like that, so it fails the statement after a short wait. That limit is set before the owners are read, and so before any row is locked.
+# The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
+# small batch anew. The first line locks the tables in the order of `pg_restore --clean`, so that the two do not deadlock.
+_WRITE = f"""
+WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
+    SELECT * FROM unnest(
+        (SELECT $1::bytea[] FROM set_config('lock_timeout', '50ms', true)), (SELECT $2::text[]), (SELECT $3::text[])
+    ) WITH ORDINALITY AS given (owner, fence, since, place)
+), locked AS MATERIALIZED (
+    SELECT * FROM given, LATERAL (
+        SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
+        AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
+    ) AS stored
+), raised AS (
+    UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
+), changes AS (
+    SELECT owner, key, part, value FROM raised JOIN unnest(
+        (SELECT $4::bigint[]), (SELECT $5::bytea[]), (SELECT $6::bytea[]), (SELECT $7::bytea[])
+    ) AS given (place, key, part, value) USING (place)
+), written AS (
+    INSERT INTO {{schema}}.quorate_parts SELECT * FROM changes WHERE value IS NOT NULL
+    ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
+) {{more}}
+SELECT ARRAY(SELECT place FROM raised {{added}}), {DURABLY}
+"""
+DELETIONS = """, deleted AS (
+    DELETE FROM {schema}.quorate_parts WHERE ctid = ANY (ARRAY(
+        SELECT (
+            SELECT ctid FROM {schema}.quorate_parts WHERE key = changes.key AND part = changes.part
+            AND sha256(owner) = sha256(changes.owner) AND sha256(key) = sha256(changes.key) AND sha256(part) = sha256(changes.part)
+        ) FROM changes WHERE value IS NULL
+    ))
+)"""
+# Deletes all states of the only owner.
+ERASURE = """, erased AS (
+    DELETE FROM {schema}.quorate_parts WHERE sha256(owner) = (SELECT sha256(owner) FROM raised)
+)"""
+# Adds the owners that are unknown. They have no changes.
+ADDITIONS = """, added AS (
+    INSERT INTO {schema}.quorate_fences SELECT owner, fence FROM given
+    WHERE (SELECT true FROM {schema}.quorate_fences WHERE sha256(owner) = sha256(given.owner)) IS NULL
+    ON CONFLICT (sha256(owner)) DO NOTHING RETURNING owner
+)"""
+
+
+@lru_cache
+def reading(schema: str, query: str) -> str:
+    """A query that runs only on complete tables. It has at least one row, and its first column says whether they are."""
+    rows = f"SELECT * FROM ({query.format(schema=schema)}) AS rows WHERE complete OFFSET 0"
+    return f"SELECT * FROM ({COMPLETE}) AS tables LEFT JOIN LATERAL ({rows}) AS rows ON true"
+
+
+@lru_cache
+def writing(schema: str, *more: str) -> str:
+    """The statement for all writes, with `DELETIONS`, `ERASURE` or `ADDITIONS`. It returns the places of those that it has stored."""
+    added = "UNION ALL SELECT place FROM added JOIN given USING (owner)" if ADDITIONS in more else ""
+    return _WRITE.format(schema=schema, more="".join(more).format(schema=schema), added=added)
