@@ -19,6 +19,7 @@ import pytest
 from botocore.config import Config
 from redis.asyncio import Redis
 
+from tests import servers
 from tests.core.links.support import free_port
 from tests.servers import program, serving
 from tests.support import run
@@ -29,6 +30,14 @@ pytestmark = pytest.mark.long
 
 Use = Callable[[str, int, bool], Awaitable[list[int]]]
 """With a name and a fence, append the fence to the list of that name (True), or only read it. Returns the list."""
+# A later owner has ended the transaction, perhaps during its commit.
+ENDED = (
+    asyncpg.AdminShutdownError,
+    asyncpg.ConnectionDoesNotExistError,
+    asyncpg.InterfaceError,
+    asyncpg.InternalClientError,
+    ConnectionError,
+)
 
 
 def module(name: str) -> dict[str, Any]:
@@ -159,19 +168,48 @@ def test_a_late_write_is_refused_as_soon_as_the_next_owner_has_read(use: Use, ol
 
 def test_concurrent_owners_write_in_the_order_of_their_fences_and_lose_nothing(use: Use) -> None:
     async def main() -> None:
-        name, accepted = uuid4().hex, []
+        name, accepted, ended = uuid4().hex, [], set()
 
         async def write(first: int) -> None:
             for fence in range(first, 60, 4):
-                with suppress(PermissionError):
-                    await use(name, fence, True)
-                    accepted.append(fence)
+                try:
+                    with suppress(PermissionError):
+                        await use(name, fence, True)
+                        accepted.append(fence)
+                except ENDED:
+                    ended.add(fence)
 
         await asyncio.gather(*map(write, (1, 2, 3, 4)))
-        assert await use(name, 60, False) == sorted(accepted)
+        found = await use(name, 60, False)
+        assert found == sorted([*accepted, *ended.intersection(found)])
         assert 59 in accepted
 
     run(main())
+
+
+@pytest.mark.parametrize("pooled", [False, True])
+def test_postgres_ends_the_transaction_of_a_paused_owner_and_no_other(pooled: bool) -> None:
+    page = module("postgres")
+
+    async def main(url: str) -> None:
+        old, new, other = [await asyncpg.connect(url, statement_cache_size=0) for _ in range(3)]
+        await new.execute(f"{page['TABLE']}; CREATE TABLE log (who text)")
+        async with page["fenced"](other, "another name", 1):
+            paused = page["fenced"](old, "name", 9)
+            await paused.__aenter__()
+            await old.execute("INSERT INTO log VALUES ('old')")
+            await old.prepare("SELECT 1", name="")  # the server now counts as active, so no timeout runs
+            async with page["fenced"](new, "name", 10):
+                await new.execute("INSERT INTO log VALUES ('new')")
+            await other.execute("INSERT INTO log VALUES ('other')")
+        with pytest.raises((*ENDED, asyncpg.ProtocolViolationError)):
+            await paused.__aexit__(None, None, None)
+        assert await new.fetchval("SELECT array_agg(who ORDER BY who) FROM log") == ["new", "other"]
+        for db in (old, new, other):
+            db.terminate()
+
+    with servers.folder() as folder, servers.postgres(folder) as direct, servers.pgbouncer(direct) as pooler:
+        run(main(pooler if pooled else direct))
 
 
 @pytest.mark.parametrize("exists", [False, True])
