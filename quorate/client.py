@@ -28,6 +28,7 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
+from quorate.consensus.engines.sql.port import Password
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, ReplyStream, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
@@ -507,6 +508,7 @@ def connect(
     ready_s: float = 30.0,
     tune_gc: bool = True,
     join_only: bool = True,
+    database_password: Password | None = None,
 ) -> Connection:
     """Connect to a cluster, to call its singletons, entities and named processes.
 
@@ -516,7 +518,7 @@ def connect(
 
     Without a `cookie`, and unless the database has it, the one of the `quorate` command is used: `QUORATE_COOKIE`, or
     `~/.quorate.cookie`. `exports` are the types of messages and results. `preset` is that of the cluster. For
-    `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
+    `database_password`, `tune_gc` and `tls`, see `Node`. Without `tls`, the files in `QUORATE_TLS_CERT`, `QUORATE_TLS_KEY` and `QUORATE_TLS_CA`
     are used, if they are set. The certificate must name `client-*@127.0.0.1`, as that of `quorate certs make client` does.
     Members with `Topology.by_role` accept the client only if one of its `roles` is in a pair with one of theirs.
 
@@ -543,6 +545,7 @@ def connect(
             tls=tls or resolve_tls(env=os.environ),
             cluster=cluster,
             store=store,
+            database_password=database_password,
             join_only=join_only and not cluster,
             exports=exports,
             roles=roles,

@@ -32,7 +32,7 @@ from quorate.consensus import (
     open_data_dir,
 )
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.consensus.engines.sql.port import Identity, LogDatabase
+from quorate.consensus.engines.sql.port import Identity, LogDatabase, Password
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.storage.set_aside import cluster_left, set_aside_if_decided
 from quorate.core import (
@@ -76,7 +76,6 @@ from quorate.registry import (
     Singleton,
     Singletons,
     StateStore,
-    state_store,
 )
 from quorate.registry.states import replica
 from quorate.registry.states.sqlite import Database
@@ -148,6 +147,8 @@ class Node(ProcessNode):
       `LogDatabase` that it is given. The default is `"raft"` with a name, and `QUORATE_STORE` without. See `docs/stores.md`.
     * `states`: where `Durable` classes keep their state, if not in the store: `"voters"` (on their disks), `"postgresql://db/app"`,
       `"redis://cache"`, `"sqlite://states.db"`, or a `StateStore`, which the node does not close. See `docs/stores.md`.
+    * `database_password`: a function, `def` or `async def`, that returns the password for each login to PostgreSQL. It serves
+      the URLs in `store` and `states` that have no password.
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd or a database, where nodes find each other in the store.
@@ -227,6 +228,7 @@ class Node(ProcessNode):
         join_only: bool = False,
         cookie_file: str | Path | None = None,
         moved: Mapping[str, str] | None = None,
+        database_password: Password | None = None,
     ) -> None:
         self._moved = checked_names(moved)
         self._settings = settings = NodeConfig.checked(
@@ -254,6 +256,7 @@ class Node(ProcessNode):
             snapshot_after_bytes=snapshot_after_bytes,
             runtime=runtime,
             join_only=join_only,
+            database_password=database_password,
         )
         self._cookie = settings.cookie
         super().__init__(
@@ -263,9 +266,7 @@ class Node(ProcessNode):
         self._tune_gc = tune_gc and runtime is None
         if settings.tls is not None and name is not None:
             settings.tls.use_for(name)
-        self._states = (
-            None if settings.on_voters else state_store(states) if isinstance(states, str) else states
-        )
+        self._states = settings.state_store()
         self._closes_states = isinstance(states, str)
         here = NodeInfo(
             self.name, frozenset(roles), zone, dict(settings.labels.tags), settings.setup.keeps_log

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 from quorate.consensus import Timing
-from quorate.consensus.engines.sql.port import LogDatabase
+from quorate.consensus.engines.sql.port import LogDatabase, Password
 from quorate.core import Application, ConfigError, Discovery, LinkConfig, ProcessConfig, Runtime
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument
@@ -57,6 +57,7 @@ class NodeOptions(TypedDict, total=False):
     join_only: bool
     cookie_file: str | Path | None
     moved: Mapping[str, str] | None
+    database_password: Password | None
 
 
 def checked_options(options: NodeOptions) -> NodeOptions:

@@ -42,6 +42,7 @@ async def runner_node(application: Node, orders: Orders, host: str | None = None
         "tls": settings.tls,
         "store": settings.store,
         "states": settings.states,
+        "database_password": settings.database_password,
         "exports": [application.exports],
         "zone": settings.labels.zone,
         "version": settings.labels.version,
