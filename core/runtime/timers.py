@@ -8,6 +8,8 @@ from typing import Self
 
 from .ports import Clock, Timer
 
+REPRIEVE_S = 0.25  # how often an expired time limit asks whether it still has a reprieve
+
 
 def check_delay(delay_s: float) -> None:
     """Raise `ValueError` for NaN. It would break the order of asyncio's timers, so others would not fire either."""
@@ -78,13 +80,17 @@ class timeout:
     """`async with timeout(clock, delay_s):` cancels its body after `delay_s` seconds and raises `TimeoutError`.
 
     None means no timeout; NaN raises `ValueError`. Any other cancellation passes through as `CancelledError`.
+    While `reprieve()` is true, the body goes on after its time.
     """
 
-    def __init__(self, clock: Clock, delay_s: float | None) -> None:
+    def __init__(
+        self, clock: Clock, delay_s: float | None, reprieve: Callable[[], bool] | None = None
+    ) -> None:
         if delay_s is not None:
             check_delay(delay_s)
         self._clock = clock
         self._delay_s = delay_s
+        self._reprieve = reprieve
         self._timer: Timer | None = None
         self._task: asyncio.Task[object] | None = None
         self._cancelling = 0
@@ -115,5 +121,8 @@ class timeout:
 
     def _expire(self) -> None:
         assert self._task is not None
+        if self._reprieve is not None and self._reprieve():
+            self._timer = self._clock.call_later(REPRIEVE_S, self._expire)
+            return
         self._expired = True
         self._task.cancel()

@@ -18,7 +18,7 @@ from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
-from quorate.core.runtime.timers import timeout
+from quorate.core.runtime.timers import REPRIEVE_S, timeout
 from quorate.core.scheduling.scheduler import Runnable
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import Pid, RemoteName
@@ -80,6 +80,10 @@ class Controlled(Runnable, Protocol):
 
     async def terminate_early(self, reason: object) -> None: ...
 
+    def reprieved(self) -> bool: ...
+
+    def last_message(self) -> object: ...
+
     def interrupt(self) -> None: ...
 
     def at_rest(self) -> bool: ...
@@ -118,6 +122,7 @@ class ProcessControl:
         "observer",
         "on_exit",
         "queued",
+        "reprieve",
         "stand_in",
         "terminated",
         "used",
@@ -133,6 +138,7 @@ class ProcessControl:
 
         The messages that were not begun stay in the mailbox. The owner takes its own, and then calls `cell.drop_mailbox`.
         """
+        self.reprieve: Callable[[], bool] | None = None  # while true, `terminate` outlasts `exit_deadline_s`
         self.stand_in: Callable[[], Any] | None = None  # see `call_inline`
         self.terminated = False  # see `terminate`
         self.used = False  # the process has started to handle a message
@@ -311,7 +317,9 @@ class ProcessControl:
         if cell.server._quorate_terminates and not self.terminated:
             self.terminated = True
             self.submit(lambda _: cell.terminate_early(reason)).add_done_callback(asyncio.Future.exception)
-            await self.drained(cell.kernel.clock, cell.kernel.config.exit_deadline_s)
+            ended = await self.drained(cell.kernel.clock, cell.kernel.config.exit_deadline_s)
+            while not ended and cell.reprieved():
+                ended = await self.drained(cell.kernel.clock, REPRIEVE_S)
 
     @overload
     async def run(self, function: Callable[[Any], Awaitable[T]], *, concurrent: bool = False) -> T: ...

@@ -304,8 +304,12 @@ def resumable_streams(cell: Any) -> list[Producer] | None:
     return None
 
 
+def messages_in_progress(cell: Any) -> list[object]:
+    """The reentrant calls of a server, and the message that it handles."""
+    requests = [call.request for call in (() if cell.optional is None else cell.optional.running)]
+    return [message for message in (*requests, cell.last_message()) if message is not None]
+
+
 def _callers(cell: Any) -> list[object]:
     """For each message in progress, its caller or None."""
-    requests = [call.request for call in (() if cell.optional is None else cell.optional.running)]
-    messages = filter(None, [*requests, cell.last_message()])
-    return [message.caller if type(message) is Request else None for message in messages]
+    return [message.caller if type(message) is Request else None for message in messages_in_progress(cell)]

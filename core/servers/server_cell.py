@@ -20,7 +20,7 @@ from quorate.core.processes.cell import NOTHING, Cell, Gate
 from quorate.core.processes.crash_report import crash, report_late
 from quorate.core.processes.status import ALIVE, DEAD, EXITING, ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.runtime.timers import timeout
+from quorate.core.runtime.timers import REPRIEVE_S, timeout
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.task_driver import Steps, awaiting
@@ -592,13 +592,24 @@ class ServerCell(Cell):
         if self.control is not None and self.control.dependents is not None:
             self.control.dependents.exempt()
         try:
-            async with timeout(self.kernel.clock, self.kernel.config.exit_deadline_s):
+            async with timeout(self.kernel.clock, self.kernel.config.exit_deadline_s, self.reprieved):
                 if isawaitable(result := self.server.terminate(reason)):
                     await result
         except Exit:
             return
         except (Exception, SystemExit) as error:  # noqa: BLE001 -- as in `_run_terminate`
             report_late(self, error, "in terminate")
+
+    def reprieved(self) -> bool:
+        """See `ProcessControl.reprieve`."""
+        reprieve = None if self.control is None else self.control.reprieve
+        return reprieve is not None and not self.is_killed() and reprieve()
+
+    def overdue(self, deadline_s: float) -> None:
+        if self._current is _TERMINATE and self.reprieved():
+            self.deadline = self.kernel.clock.call_later(REPRIEVE_S, self.overdue, deadline_s + REPRIEVE_S)
+        else:
+            super().overdue(deadline_s)
 
     def _gone(self) -> None:
         self._over()
