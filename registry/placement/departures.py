@@ -1,17 +1,23 @@
-"""Lets the partitions of a node begin to move only as fast as its event loop can stop their entities.
+"""Lets the shards of a node begin to move only as fast as the node can hand them over.
 
 A partition answers no call from the moment it begins to stop its entities until its next owner has started. If many did that
 together, the callers of each would wait for the entities of all. So a partition waits for its turn, and answers calls meanwhile.
 It does not wait for calls in progress elsewhere, nor for a `hand_over` that awaits something.
+
+All shards of a node that stops are assigned elsewhere together. Idle ones then take a `slot`, and answer calls until they have one. Busy
+ones need none, so they all finish their messages concurrently.
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 
-from quorate.core import Backlog, Clock, sleep
+from quorate.core import Backlog, Clock, Timer, sleep
 
 AT_ONCE = 300  # while this many entities wait to be stopped, no further partition begins to move
 LOOK_S = 0.01
+SLOTS = 32
+SLOT_S = 3.0  # a move that takes longer continues without its slot
 
 
 class Departures:
@@ -22,6 +28,29 @@ class Departures:
         self._backlog = backlog
         self._first = asyncio.Lock()
         self._admitted = 0  # entities that may not have reached the backlog yet
+        self._queue: OrderedDict[bytes, asyncio.Future[None]] = OrderedDict()
+        self._slots: dict[bytes, Timer] = {}
+
+    async def slot(self, name: bytes) -> None:
+        """Wait until a shard has a slot, or is excused."""
+        self.excuse(name)
+        waiting = self._queue[name] = asyncio.get_running_loop().create_future()
+        self._fill()
+        await asyncio.shield(waiting)
+
+    def excuse(self, name: bytes) -> None:
+        """A shard needs no slot any more: it is busy, or its move is over."""
+        if name in self._queue:
+            self._queue.pop(name).set_result(None)
+        elif name in self._slots:
+            self._slots.pop(name).cancel()
+            self._fill()
+
+    def _fill(self) -> None:
+        while self._queue and len(self._slots) < SLOTS:
+            name, waiting = self._queue.popitem(last=False)
+            self._slots[name] = self._clock.call_later(SLOT_S, self.excuse, name)
+            waiting.set_result(None)
 
     async def turn(self, entities: int, may_wait: Callable[[], bool]) -> None:
         """Wait for the turn of a partition with so many entities, but only while it `may_wait()`."""

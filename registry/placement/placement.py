@@ -10,6 +10,8 @@ immediately. Running ones move a few at a time:
 * For each pair of nodes, at most `max_moves` singletons move from one to the other at a time, or one in 500 of
   all singletons if that is more. A move that takes longer than `PATIENCE_S` continues but no longer counts, so a singleton that
   cannot move does not delay the others.
+* A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
+  because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
@@ -147,7 +149,7 @@ class Planner:
         if holder is not None and (may_stay or wanted.owner == holder.node):
             pair = wanted.owner or holder.node, goal
             urgent = goal == wanted.pin or not may_stay
-            if pair != room or not (urgent or now >= self._quiet_at):
+            if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
                 self._queue(name, 0 if urgent else 1, pair)
                 return None
             self._count(name, pair, now, partition=partition)

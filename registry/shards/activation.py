@@ -158,6 +158,8 @@ class Activation:
         self.server, self.control = server, control
         server.name, server.fence, server._quorate_keeper = self.term, self.fence, self
         control.on_exit = self._exited
+        if shard.kind._quorate_terminates:
+            control.reprieve = lease.has_time
         taking = self._begin(state, control) if shard.kind._quorate_starts_plainly else self.take_over(state)
         waiting, self._returned = self._returned, ()
         for message in waiting:
@@ -259,6 +261,10 @@ class Activation:
             unbegun += filter(None, map(_message_in, mailbox))
             self.control.put_back([one for one in mailbox if _message_in(one) is None])
         return unbegun
+
+    def has_messages(self) -> bool:
+        """Whether a message that came through its shard is in its mailbox."""
+        return self.control is not None and any(map(_message_in, self.control.cell.mailbox or ()))
 
     def hold(self) -> None:
         """Begin no further message."""
@@ -572,10 +578,13 @@ class Home(Protocol):
     factory: Factory | None
     states: States
 
+    @property
+    def quiescing(self) -> bool: ...
     def describe(self, key: bytes) -> str: ...
     def log(self, key: bytes, fence: int, pid: Pid | None) -> SubjectLogger: ...
     def began(self, one: Activation) -> None: ...
     def answered(self, message: Message) -> None: ...
+    def latest_start(self) -> float: ...
     def gone(self, one: Activation) -> None: ...
     def exists(self, one: Activation) -> Sequence[Compare]: ...
     async def erase(self, one: Activation) -> None: ...

@@ -26,6 +26,7 @@ from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import OWNERS, decode_name
 
+from .deadline import Deadline
 from .site import Site
 
 RETRY_S = 0.2
@@ -51,8 +52,22 @@ class Lease:
         """The node stops, or the ownership has ended."""
         self.hurried = True
 
+    def deadline(self) -> Deadline | None:
+        """The times of the node's drain, if there is one and this ownership can still use them."""
+        return self.site.deadline() if self.site.drains and self.valid() else None
+
+    def has_time(self) -> bool:
+        """Whether the node drains, and need not cancel anything yet."""
+        deadline = self.deadline()
+        return deadline is not None and self.site.now() < deadline.saves_at
+
     def patience_s(self) -> float:
-        """How long a message in progress, or `hand_over`, may take."""
+        """How long a message in progress, or `hand_over`, may take from now on."""
+        deadline = self.deadline()
+        return max(self.usual_s(), 0.0 if deadline is None else deadline.cuts_at - self.site.now())
+
+    def usual_s(self) -> float:
+        """`patience_s` without the time of a drain."""
         config = self.site.config
         return config.park_s if self.hurried or not self.valid() else config.drain_s
 

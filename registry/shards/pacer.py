@@ -187,7 +187,7 @@ class Countdown:
 
 
 async def while_falling(
-    pacer: Pacer, done: Awaitable[None], count: Callable[[], int], limit_s: float
+    pacer: Pacer, done: Awaitable[object], count: Callable[[], int], limit_s: float
 ) -> None:
     """Await `done`, but give up if `count()` has not fallen for `limit_s` seconds of the pacer's time."""
     waiting = asyncio.ensure_future(done)

@@ -27,6 +27,10 @@ class Doors(Protocol):
 
     def members(self) -> Collection[Activation]: ...
 
+    def latest_start(self) -> float:
+        """While the node drains: when the newest message in progress began."""
+        ...
+
     @property
     def exceptions(self) -> int:
         """How often a message was let in although messages are held."""
@@ -59,25 +63,25 @@ class Quiescence:
     async def wait(self, *, stops: bool) -> bool:
         """Hold messages and jobs once none is in progress. Returns False if that takes longer than the lease's patience.
 
-        Jobs go on in between, unless the activations will stop in any case.
+        Jobs go on in between, unless the activations will stop in any case. In a drain, they go on only beside reentrant calls.
         """
         doors, began, (held_s, open_s, *_) = self._doors, self._clock.monotonic(), self._patience
-        if stops:
+        if stops or self._lease.deadline() is not None:
             doors.admit(jobs=False)
         while self._wanted() and await self._jobs_done(began):
             self._hold()
             self._end_streams()
-            if await self._answered(held_s if self.reentrant_calls() else WAIT_S):
+            if await self._answered(self._within(held_s if self.reentrant_calls() else WAIT_S)):
                 return True
             if self._wanted() and self._end_streams() and await self._answered(WAIT_S):
                 return True
             if self._is_late(began):
                 break
-            if not stops:
+            if not stops and self._jobs_may_begin():
                 doors.admit(jobs=True)
             if self.reentrant_calls() and self._wanted() and self._only_reentrant():
                 self._release()
-                await sleep(self._clock, open_s)
+                await sleep(self._clock, self._within(open_s))
             elif any(one.server is not None and one.server._quorate_jobs for one in doors.members()):
                 await self._drained(WAIT_S)
         return False
@@ -132,18 +136,35 @@ class Quiescence:
     def _only_reentrant(self) -> bool:
         return all(control.reentrant_calls or control.cell.at_rest() for control in self._controls())
 
+    def _jobs_may_begin(self) -> bool:
+        return self._lease.deadline() is None or (not self._lease.hurried and self._only_reentrant())
+
     def _hold(self) -> float:
         self._doors.admit(messages=False)
         if self._held_at is None:
             self._held_at = self._clock.monotonic()
         return self._held_at
 
+    def _within(self, seconds: float) -> float:
+        """Shorten a wait that would take the time that a drain needs for saving."""
+        if (deadline := self._lease.deadline()) is not None:
+            seconds = min(seconds, max(LOOK_S, deadline.for_jobs() - self._clock.monotonic()))
+        return seconds
+
     def _release(self) -> None:
         self._held_at = None
         self._doors.admit(messages=True)
 
     def _is_late(self, began: float, limit_s: float | None = None) -> bool:
+        if limit_s is None and (deadline := self._lease.deadline()) is not None:
+            return self._clock.monotonic() >= deadline.for_jobs()
         return self._clock.monotonic() >= began + (limit_s or self._lease.patience_s())
+
+    def _messages_are_late(self, held_at: float, limit_s: float | None) -> bool:
+        if limit_s is None and (deadline := self._lease.deadline()) is not None:
+            since = max(deadline.began, self._doors.latest_start())
+            return self._clock.monotonic() >= deadline.for_message(since, self._patience.last)
+        return self._is_late(held_at, limit_s or self._patience.last * self._lease.patience_s())
 
     def _jobs(self) -> "list[asyncio.Task[None]]":
         return [job for one in self._doors.members() for job in one.jobs()]
@@ -181,10 +202,7 @@ class Quiescence:
         """Begin no further message, and wait for those in progress. Their time counts from when no further one could begin."""
         held_at = self._hold()
         while not await self._drained(LOOK_S, concurrent=True):
-            if (
-                self._is_late(held_at, limit_s or self._patience.last * self._lease.patience_s())
-                or not self._wanted()
-            ):
+            if self._messages_are_late(held_at, limit_s) or not self._wanted():
                 return False
         return True
 
@@ -219,6 +237,9 @@ class Alone:
 
     def members(self) -> Collection[Activation]:
         return (self._activation,)
+
+    def latest_start(self) -> float:
+        return self._activation.shard.latest_start()
 
     def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
         one = self._activation

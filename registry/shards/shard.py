@@ -7,7 +7,8 @@ Its owner knows fences and bytes, but no user class, and drives it in this order
                ^        │          │
                └────────┴─ resume ─┘          after the loss of the lease: interrupt ─> collect ─> end
 
-A message is in the mailbox of its activation, or else it waits here, in order, until there is one.
+A message is in the mailbox of its activation, or else it waits here, in order, until there is one. While the node drains, it has to pass
+the `Intake` first.
 """
 
 import asyncio
@@ -15,6 +16,8 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
+from math import inf
 from typing import Any, Protocol
 
 from quorate.consensus import Compare
@@ -40,6 +43,7 @@ from quorate.registry.states.owned import Owned
 from quorate.registry.states.records import Stored
 
 from .activation import LOOK_S, Activation, Handed, States
+from .intake import Intake, Work, work_of
 from .lease import GuardedRecord, Lease
 from .lifecycle import DELETED, Event, Stage
 from .message import LIBRARY, Message, Origin
@@ -150,7 +154,8 @@ class Shard:
         self._numbers = 0
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
-        self._quiescing = self._jobs_held = False
+        self._intake: Intake | None = None  # from the beginning of a drain
+        self._quiescing = self._jobs_held = self._finishing = False
         self._change: asyncio.Future[None] | None = None
         self._stored: Owned | None = None
         self._reminders: Reminders | None = None
@@ -194,7 +199,7 @@ class Shard:
         """Handle messages, and run jobs."""
         if not self.over and self.states.cargo is None:
             self._quiescing = False
-            self.admit(messages=True, jobs=True)
+            self.admit(messages=True, jobs=not self._finishing)
             self.keys.opened()
 
     async def quiesce(self, wanted: Callable[[], bool], *, stops: bool) -> bool:
@@ -202,7 +207,7 @@ class Shard:
 
         What takes too long is cancelled, unless one object is the shard, and it need not stop in any case.
         """
-        self._quiescing = True
+        self._quiescing, began = True, self.site.now()
         rest = Quiescence(self.lease, self, self.policy.patience, wanted)
         if await rest.wait(stops=stops) or not wanted():
             return wanted()
@@ -210,15 +215,21 @@ class Shard:
             only_reentrant = rest.reentrant_calls() and await rest.beside_reentrant(self.site.config.park_s)
             if not only_reentrant:
                 return False
+        if not self.policy.alone and self.lease.deadline() is not None:
+            self.admit(
+                messages=False, jobs=False
+            )  # the other states must not wait for the drain's last moment
+            self.site.stops.add(self._leave_if_idle, list(self.active.values()))
         left = await rest.unfinished()
         if not left or not wanted():
             return wanted()
         reachable("shards: work in progress is cancelled for a stop")
+        deadline = self.lease.deadline()
         self.log(b"").warning(
-            "%s still has %s in progress after %g s, so they are cancelled",
+            "%s still has %s in progress after %.0f s, so they are cancelled",
             self.describe(b""),
             left,
-            self.lease.patience_s(),
+            self.site.now() - (began if deadline is None else min(began, deadline.began)),
         )
         self._quiescing = False
         return await rest.break_off() or not self.policy.alone
@@ -307,6 +318,7 @@ class Shard:
         waiting, self.waiting, self._chained = self.waiting, {}, {}
         messages = [message for some in waiting.values() for message in some]
         messages += [message for one in self.active.values() for message in one.take_unbegun()]
+        messages += () if self._intake is None else self._intake.take_all()
         return [message.caller for message in sorted(messages, key=lambda message: message.number)]
 
     def end(self, reason: object, *, failure: object = None, crash: object = None) -> None:
@@ -343,11 +355,68 @@ class Shard:
             self._on_end = self._stored = self._reminders = None  # they refer to this shard
             on_end()
 
+    # While the node drains
+
+    def look(self, *, finishing: bool = False) -> Work:
+        """Have the intake measure the messages in progress, and return what is left to do. `finishing`: no node can take the shard."""
+        deadline = self.lease.deadline()
+        if deadline is None or self.over:
+            return Work.NONE
+        intake = self._intake = self._intake or Intake(self._work_awaits)
+        if finishing and not self._finishing:
+            self._finishing = True
+            intake.close(self._numbers)
+            self.admit(jobs=False)
+        for one in intake.look(self.active.values(), self.site.now(), deadline):
+            self._sift(one, intake)
+        starts = self.begun and not all(map(self.keys.is_halted, self.waiting))
+        most = Work.BACKGROUND if starts or self.keys.is_busy() else Work.NONE
+        for one in self.active.values():
+            most = max(most, work := work_of(one))
+            if work is Work.MESSAGE and self._finishing and not self._quiescing and _handles_its_last(one):
+                one.hold()  # messages to its pid, such as those of its timers, may never end
+        return most
+
+    def latest_start(self) -> float:
+        """See `Doors`."""
+        self.look()
+        return -inf if self._intake is None else self._intake.latest_start()
+
+    def _sift(self, one: Activation, intake: Intake) -> None:
+        """Have the messages in a mailbox pass the intake again."""
+        if one.stage is not Stage.RUNNING:
+            return
+        for message in sorted(
+            [*one.take_unbegun(), *intake.take(one.key)], key=lambda message: message.number
+        ):
+            self._chained.pop(message, None)
+            for passing in intake.arrived(message):
+                self._enter(passing)
+        self._admit(one)
+        self.steer()
+
+    def _work_awaits(self, call: Message) -> bool:
+        """Whether a message or a job in progress on a node that stops waits for this call."""
+        here, origin = self.site.pid, call.origin
+        pids = list(call.request.chain)
+        if origin.router == here and origin.sender:  # jobs and reentrant calls are in no chain
+            pids.append(Pid(here.node, here.creation, origin.sender))
+        callers = filter(None, map(self._activation_of, pids))
+        return origin.waits and (any(map(work_of, callers)) or self._comes_from_a_drain(call))
+
+    def _comes_from_a_drain(self, call: Message) -> bool:
+        site = self.site
+        return any(pid.node != site.pid.node and site.is_stopping(pid.node) for pid in call.request.chain)
+
+    def _leave_if_idle(self, one: Activation) -> None:
+        if self._quiescing and one.stage is Stage.RUNNING and one.control and one.control.cell.at_rest():
+            self._leave(one)
+
     # Messages
 
     def reachable(self, key: bytes) -> ProcessControl | None:
         """The process of an object, for a call that takes the direct way."""
-        if not self.is_open:
+        if not self.is_open or (self._intake is not None and self._intake.restricts(key)):
             return None
         self.used = True
         one = self.keys.called(key, self.active.get(key)) if key else self.active.get(key)
@@ -362,10 +431,19 @@ class Shard:
             request = Request(
                 method, request.args, request.kwargs, request.caller, request.chain, request.trace
             )
-        message, one = Message(key, request, self._numbers, origin), self.active.get(key)
+        message = Message(key, request, self._numbers, origin)
+        for passing in (message,) if self._intake is None else self._intake.arrived(message):
+            self._enter(passing)
+            if self._finishing and self.is_open and key in self.active:
+                self._admit(self.active[key])
+        if request.chain:
+            self.steer()
+
+    def _enter(self, message: Message) -> None:
+        one = self.active.get(key := message.key)
         if one is None and not self._has_room(message):
             return
-        if request.chain:
+        if message.request.chain:
             self._chained[message] = None
         if one is None:
             self.waiting.setdefault(key, []).append(message)
@@ -373,8 +451,6 @@ class Shard:
         else:
             self.keys.called(key, one)
             one.accept(message)
-        if request.chain:
-            self.steer()
 
     def _has_room(self, message: Message) -> bool:
         """Count a message that has to wait, or refuse it. A key that is about to start takes all, because a move may bring a whole mailbox."""
@@ -456,7 +532,7 @@ class Shard:
             one.hold_jobs()
 
     def steer(self) -> None:
-        """While the shard quiesces, let in the calls for which one of its activations waits."""
+        """While the shard quiesces, let in the calls that are `_awaited`."""
         if self.is_open or not self._quiescing:
             return
         before, awaited = self._let_in, self._awaited()
@@ -469,18 +545,31 @@ class Shard:
                 self.keys.settle(key)
 
     def _awaited(self) -> dict[bytes, list[Message]]:
-        """By key: the calls for which an activation of this shard waits."""
+        """By key: the calls for which an activation of this shard waits.
+
+        The calls of other shards that quiesce count too, while another key keeps this shard here. Otherwise two shards could wait
+        for each other.
+        """
         awaited: dict[bytes, list[Message]] = {}
+        busy = list(islice(filter(work_of, self.active.values()), 2)) if self._chained else []
         for call in self._chained:
-            callers = filter(None, map(self._activation_of, call.request.chain))
-            if any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in callers):
+            callers = list(filter(None, map(self._activation_of, call.request.chain)))
+            own = (one for one in callers if one.shard is self)
+            if any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in own) or (
+                any(one.key != call.key for one in busy)
+                and (any(one.shard.quiescing for one in callers) or self._comes_from_a_drain(call))
+            ):
                 awaited.setdefault(call.key, []).append(call)
         return awaited
+
+    @property
+    def quiescing(self) -> bool:
+        return self._quiescing
 
     def _activation_of(self, pid: Pid) -> Activation | None:
         server = getattr(self.site.kernel.find(pid), "server", None)
         one = server._quorate_keeper if isinstance(server, Singleton) else None
-        return one if isinstance(one, Activation) and one.shard is self else None
+        return one if isinstance(one, Activation) else None
 
     # For the keys and the activations
 
@@ -627,6 +716,11 @@ class Shard:
 
 def _is_held(one: Activation) -> bool:
     return one.stage is Stage.RUNNING and one.control is not None and one.control.held
+
+
+def _handles_its_last(one: Activation) -> bool:
+    """Whether nothing is left of its backlog, and nothing runs beside the message that may need another one."""
+    return not (one.has_messages() or any(one.jobs()) or (one.control and one.control.reentrant_calls))
 
 
 def _precedes_any(calls: list[Message], message: Message) -> bool:

@@ -22,6 +22,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.owned import Stores
 from quorate.registry.states.port import StateStore
 
+from .deadline import Deadline
 from .pacer import Pacer
 
 log = logging.getLogger("quorate.registry")
@@ -36,7 +37,7 @@ class HostConfig:
 
     drain_s: float = 30.0  # for the messages in progress, and for `hand_over`, in a planned move
     prepare_s: float = 10.0  # for the target to confirm that it has the state, or another part of it
-    park_s: float = 5.0  # like `drain_s`, when the node stops or has lost its session
+    park_s: float = 5.0  # like `drain_s`, when the node stops without a drain, or has lost its session
     # For a live node to say whether it has the last state, before a new owner starts without it.
     ask_s: float = 10.0
 
@@ -64,6 +65,7 @@ class Site:
         self.transport = transport
         self.task = transport.task
         self.config = config
+        self.drains: list[Deadline] = []  # of the drains in progress, which add and remove them
         self.pid = transport.pid
         self.ref = ref
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
@@ -83,6 +85,14 @@ class Site:
     def _readable(self) -> int:
         """The latest format of states in the coordination store that all members can read; 0 if none is known."""
         return min((member.states_version for member in self.directory.members.values()), default=0)
+
+    def deadline(self) -> Deadline | None:
+        """While this node drains: the times of the drain that ends first."""
+        return min(self.drains, key=lambda one: one.ends_at) if self.drains else None
+
+    def is_stopping(self, node: str) -> bool:
+        member = self.directory.members.get(node)
+        return member is not None and member.stopping
 
     async def kill_children(self) -> None:
         """Wait until no child process is left. Only then may the session be closed, which lets other nodes take over."""

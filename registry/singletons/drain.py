@@ -1,13 +1,22 @@
-"""How a node leaves: it hands its shards over, gives up the rest, and stays while others need its vote to save their states."""
+"""How a node leaves: it hands its shards over, gives up the rest, and stays while others need its vote to save their states.
 
+`shards/deadline.py` has the times of a drain.
+"""
+
+import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
+from typing import Self
 
+from quorate.consensus import Delete, Put, StoreError
 from quorate.core import sleep, timeout
 from quorate.core.goals import reachable
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import MEMBERS, WORKING, decode_name
 from quorate.registry.records.statuses import DrainReport
+from quorate.registry.shards.deadline import Deadline
+from quorate.registry.shards.intake import LOOK_S, Work
 from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.pacer import while_falling
 from quorate.registry.shards.site import Site
@@ -19,34 +28,164 @@ log = logging.getLogger("quorate.registry")
 
 NOTICE_S = 0.5  # nodes that are stopped together know of each other after this long
 LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to begin to stop
+READ_S = 2.0  # for the store to say whether another node can take over
+SAVE_S = 0.0002  # what saving one of many objects takes
+LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
+LOOKED_AT_ONCE = 500  # objects, in one turn of the loop
 
 
 async def drain(host: Host, deadline_s: float) -> DrainReport:
     """See `Singletons.drain`. The member record says already that this node stops."""
     site, parking, here = host.site, host.keeper.parking, dict.fromkeys(host.shards)
-    until = site.now() + deadline_s
+    deadline = Deadline(site.now(), deadline_s, least_s=site.config.park_s, stop_s=_giving_up_s(site))
     host.moved.difference_update(here)  # they had moved away before, and have come back
-    last_s = min(_giving_up_s(site), deadline_s / 2)
-    await _until(host, lambda: _is_empty(host) or not _can_hand_over(host), deadline_s - last_s)
-    here.update(dict.fromkeys(host.shards))
-    if host.shards:
-        reachable("singletons: a drain stops what it could not hand over")
-    await give_up(host, last_s)
+    with Drain(host, deadline) as steps:
+        await steps.hand_over()
+        here.update(dict.fromkeys(host.shards))
+        await steps.finish()
+        until = await steps.give_up()
     if parking.in_memory:
         await host.keeper.pass_on(until - site.now())
     left = [name for name in here if name not in host.moved]
     parked = [name for name in parking.names() if name not in here]  # from before the drain
-    await _stay_for_others(site, until)
+    await _stay_for_others(site, deadline)
     return DrainReport(len(here) - len(left), tuple(map(decode_name, left + parked)))
 
 
+class Drain:
+    """The steps of one drain. Within the `with` block, its deadline applies to all shards, and their work is watched."""
+
+    def __init__(self, host: Host, deadline: Deadline) -> None:
+        self._host = host
+        self._site = host.site
+        self._deadline = deadline
+        self._finishing = False
+        self._rests = asyncio.Event()  # the work of this node needs no other node any more
+        self._worked_at = deadline.began  # when work was last seen in progress
+        self._objects = 0
+
+    def __enter__(self) -> Self:
+        self._site.drains.append(self._deadline)
+        self._site.task(self._watch())
+        if self._host.shards:
+            self._site.task(self._announce_work())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._rests.set()
+        if self._applies():
+            self._site.drains.remove(self._deadline)
+        if self._finishing:  # also if it is cancelled, because the shards take no messages any more
+            self._site.transport.submit(self._host.close)
+
+    async def hand_over(self) -> None:
+        """Wait while shards move. This node's copy of the store may lack a node that has just become ready."""
+        host, site = self._host, self._site
+        while not _is_empty(host) and (left_s := self._deadline.halfway - site.now()) > 0:
+            if not _can_hand_over(host):
+                await self._catch_up(min(left_s, READ_S))
+                if not _can_hand_over(host):
+                    return
+            left_s = self._deadline.halfway - site.now()
+            if not await _until(host, lambda: _is_empty(host) or not _can_hand_over(host), left_s):
+                return
+
+    async def finish(self) -> None:
+        """If no node can take the shards, have them finish their messages. Idle objects stay, because busy ones may call them."""
+        host, site, deadline = self._host, self._site, self._deadline
+        if _can_hand_over(host):
+            return
+        self._finishing = True
+        site.transport.submit(host.places_changed)
+        while host.shards and self._applies():
+            # Work can pass from a shard that is looked at later to one that was looked at before.
+            work = await self._look() or await self._look()
+            if not work:
+                self._rests.set()
+            if self._others_work():
+                work = Work.MESSAGE
+            needed_at = deadline.saves_at - self._objects * SAVE_S if work is Work.MESSAGE else -inf
+            if not work or site.now() >= max(deadline.halfway, needed_at):
+                return
+            await self._pause()
+
+    async def give_up(self) -> float:
+        """Stop the shards that are left; those that are moving go on with that. Returns until when the drain may last."""
+        host, site, deadline = self._host, self._site, self._deadline
+        moved, until = len(host.moved), deadline.ends_at
+        self._rests.set()
+        if host.shards:
+            reachable("singletons: a drain stops what it could not hand over")
+        site.transport.submit(host.close)
+        await _until(host, lambda: not host.shards, until - site.now())
+        if self._worked_at >= deadline.saves_at:
+            until = deadline.over_at
+            await _until(host, lambda: not host.shards, until - site.now())
+        if len(host.moved) > moved:
+            await _until(host, lambda: _is_empty(host), min(site.config.park_s, until - site.now()))
+        return until
+
+    def _applies(self) -> bool:
+        return self._deadline in self._site.drains
+
+    async def _catch_up(self, limit_s: float) -> None:
+        site = self._site
+        with suppress(StoreError, TimeoutError):
+            async with timeout(site.clock, limit_s):
+                await site.store.range(MEMBERS)
+                await asyncio.sleep(0)  # the watches deliver
+                while not site.directory.up_to_date:
+                    await sleep(site.clock, LOOK_S)
+
+    async def _announce_work(self) -> None:
+        """Keep the idle objects of other nodes that stop running, until the objects here cannot call them any more."""
+        store, key = self._site.store, WORKING + self._site.node.name.encode()
+        if session := store.session.id:
+            with suppress(StoreError):
+                await store.txn([], [Put(key, b"", session)], urgent=True)
+            await self._rests.wait()
+            with suppress(StoreError):
+                await store.txn([], [Delete(key)], urgent=True)
+
+    def _others_work(self) -> bool:
+        store = self._site.store
+        return any(item.session != store.session.id for item in store.peek_range(WORKING).value)
+
+    async def _watch(self) -> None:
+        while self._applies():
+            if not self._finishing or self._rests.is_set():  # otherwise `finish` looks
+                await self._look()
+            await self._pause()
+
+    async def _pause(self) -> None:
+        await sleep(self._site.clock, max(LOOK_S, self._objects * LOOK_EACH_S))
+
+    async def _look(self) -> Work:
+        """Return what is in progress on this node. Busy shards begin to move without waiting for their turn."""
+        most, objects, pause_at = Work.NONE, 0, LOOKED_AT_ONCE
+        for name, shard in list(self._host.shards.items()):
+            if work := shard.look(finishing=self._finishing):
+                self._host.departures.excuse(name)
+                self._worked_at = self._site.now()
+            elif shard.begun and not shard.is_open and shard.lease.valid():
+                work = Work.BACKGROUND  # if its move is called off, it has messages again
+            most, objects = max(most, work), objects + 1 + len(shard.active)
+            if objects >= pause_at:
+                pause_at = objects + LOOKED_AT_ONCE
+                await asyncio.sleep(0)
+        self._objects = objects
+        return most
+
+
 async def give_up(host: Host, limit_s: float | None) -> None:
-    """See `Singletons.give_up`."""
+    """See `Singletons.give_up`. It takes the remaining time from a drain in progress."""
+    host.site.drains.clear()
     host.site.transport.submit(host.close)
     idle = _until(host, lambda: not host.shards, limit_s)
-    if limit_s is not None:
-        return await idle
-    await while_falling(host.site.pacer, idle, host.shards.__len__, _giving_up_s(host.site))
+    if limit_s is None:
+        await while_falling(host.site.pacer, idle, host.shards.__len__, _giving_up_s(host.site))
+    else:
+        await idle
 
 
 def _giving_up_s(site: Site) -> float:
@@ -54,12 +193,13 @@ def _giving_up_s(site: Site) -> float:
     return 4 * site.config.park_s + site.kernel.config.exit_deadline_s
 
 
-async def _until(host: Host, done: Callable[[], bool], limit_s: float | None) -> None:
+async def _until(host: Host, done: Callable[[], bool], limit_s: float | None) -> bool:
     with suppress(TimeoutError):
         async with timeout(host.site.clock, limit_s):
             while not done():
                 host.changed.clear()
                 await host.changed.wait()
+    return done()
 
 
 def _is_empty(host: Host) -> bool:
@@ -81,14 +221,15 @@ def _can_hand_over(host: Host) -> bool:
     return not host.shards or any(member.takes(spec.kind, spec.where) for spec in specs for member in others)
 
 
-async def _stay_for_others(site: Site, until: float) -> None:
-    """Wait while other nodes may need this voter in order to save their states. `until` is the deadline.
+async def _stay_for_others(site: Site, deadline: Deadline) -> None:
+    """Wait while other nodes may need this voter in order to save their states.
 
     The voter first waits until the store lists it as stopping. Then it also knows of all voters that began to stop before it. So
     if a majority stops, at least one of them knows that it is needed.
     """
     if site.node.name not in site.store.status().voters or not (_guests(site) or _other_owners(site)):
         return
+    until = deadline.ends_at
 
     async def pause(seconds: float) -> None:
         await sleep(site.clock, max(0.0, min(seconds, until - site.now())))
@@ -97,13 +238,13 @@ async def _stay_for_others(site: Site, until: float) -> None:
         while condition() and site.store.session.valid() and site.now() < until:
             await pause(RETRY_S)
 
-    await wait_while(lambda: not _is_stopping(site, site.node.name))
+    await wait_while(lambda: not site.is_stopping(site.node.name))
     late = site.now() + LATE_S
 
     def awaited() -> set[str]:
         needed, owners = _is_needed(site), _other_owners(site)
         if not needed or site.now() >= late:
-            owners = {node for node in owners if _is_stopping(site, node)}
+            owners = {node for node in owners if site.is_stopping(node)}
         return owners | _guests(site) if needed else owners
 
     await pause(NOTICE_S)
@@ -120,12 +261,10 @@ async def _stay_for_others(site: Site, until: float) -> None:
             len(nodes),
         )
     await wait_while(awaited)
+    if any(map(site.is_stopping, _other_owners(site))):  # their messages may have used all of the time
+        until = deadline.over_at
+        await wait_while(lambda: any(map(site.is_stopping, _other_owners(site))))
     await pause(RETRY_S)  # so that the last owner gets its reply
-
-
-def _is_stopping(site: Site, node: str) -> bool:
-    member = site.directory.members.get(node)
-    return member is not None and member.stopping
 
 
 def _is_needed(site: Site) -> bool:

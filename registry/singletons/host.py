@@ -119,6 +119,10 @@ class Host:
         elif (where := self.site.directory.place(name)[0]) is not None and where.host == self.site.pid:
             self.owner(name)
 
+    def places_changed(self) -> None:
+        """Nodes to which shards are assigned may have begun to stop."""
+        self._for_all(ShardOwner.place_changed)
+
     def session_changed(self, session: int, opened: bool) -> None:
         """This node has a session, or has lost it. In that case the gates are closed already, so this is not urgent."""
         self._session = session if opened else 0

@@ -59,6 +59,7 @@ from quorate.registry.records.singleton_records import (
     STEADY_S,
     OwnerRecord,
     StartFailure,
+    Target,
 )
 from quorate.registry.routing.delivery_machine import Envelope, Flush
 from quorate.registry.routing.direct import MOVED
@@ -195,6 +196,8 @@ class ShardOwner:
     def place_changed(self) -> None:
         directory, machine = self._site.directory, self.machine
         where, revision = directory.place(self.name)
+        if where is not None and where.host != machine.me and self._site.is_stopping(where.node):
+            where = Target(where.node)  # it was assigned before that node began to stop
         self._perform(
             machine.assigned(where, revision, self._site.now(), rests_until=directory.rests_until(self.name))
         )
@@ -211,6 +214,7 @@ class ShardOwner:
         if self.tenure is not None:
             self.tenure.lease.hurry()
         self._perform(self.machine.close(self._site.now()))
+        self._host.departures.excuse(self.name)
         self._limit_start(lambda: True)
 
     def caught_up_to(self, revision: int) -> None:
@@ -273,6 +277,8 @@ class ShardOwner:
         for effect in effects:
             if (steps := _ACTIONS[type(effect)](self, effect, self.tenure)) is not None:
                 self._site.task(steps)
+        if self.machine.phase not in (Phase.LEAVING, Phase.COMMITTING):
+            self._host.departures.excuse(self.name)
 
     def _wait(self, effect: o.Wait, _: object) -> None:
         def wake() -> None:  # timers may fire slightly early. Then the machine asks to be woken again
@@ -380,7 +386,7 @@ class ShardOwner:
                 tenure.shard.end("kill")
 
         if self.tenure is not None and not self.machine.started and unwanted():
-            limit_s = self.tenure.lease.patience_s()
+            limit_s = self.tenure.lease.usual_s()
             self._site.later(limit_s, kill, self.tenure, limit_s)
 
     def _count_failure(self, error: object, *, of_run: bool = False) -> None:
@@ -409,6 +415,12 @@ class ShardOwner:
             leaving = machine.phase is Phase.LEAVING and machine.attempt == effect.attempt
             return leaving and machine.where is not None and machine.where.host == machine.target
 
+        if self._site.drains and not shard.look():
+            if wanted() and not machine.closing:
+                await self._host.departures.slot(self.name)
+            if not wanted() or machine.closing:
+                self._tell(machine.stayed, effect.fence, effect.attempt)
+                return
         self._note_reach(target)
         by_store = target is not None and self._goes_by_store(target)
         if (
@@ -563,11 +575,8 @@ class ShardOwner:
     def _receive(self, transfer: StateTransfer) -> None:
         """On the target. It refuses while an earlier ownership is being parked here, because callers would have to wait for that."""
         site, kind = self._site, self._site.kind_of(self.name)
-        session = (
-            0
-            if kind is None or self.machine.closing or self.machine.phase is Phase.PARKING
-            else site.store.session.id
-        )
+        stops = self.machine.closing or site.drains
+        session = 0 if kind is None or stops or self.machine.phase is Phase.PARKING else site.store.session.id
         try:
             if session:
                 require_readable(kind, version_of(state := site.decode_state(transfer.state)))

@@ -232,3 +232,21 @@ def test_states_that_a_node_without_a_disk_cannot_save_are_named(
     simulate(main)
     [lost] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
     assert "of 20 singletons" in lost and all(repr(name) in lost for name in NAMES)
+
+
+def test_a_drain_reads_the_store_before_it_decides_that_no_node_can_take_over() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=2, store="sql", exports=[Counter], start=False) as sim:
+            sim.restart("n1")
+            old = await sim.up("n1")
+            await counters_on(sim, "n1")
+            with sim.database.trouble("slow", nodes=["n1"], delay_s=0.3):
+                sim.restart("n2")
+                new = await sim.up("n2")
+                while len(new.singletons.members()) < 2:
+                    await sim.run_for(0.001)
+                assert len(old.singletons.members()) == 1
+            report = await sim.start("n1", old.singletons.drain(30.0))
+            assert report == DrainReport(len(NAMES), ())
+
+    simulate(main)
