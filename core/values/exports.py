@@ -7,8 +7,9 @@ is never imported.
 import dataclasses
 import inspect
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum
+from itertools import takewhile
 from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Literal, TypeVar, cast
@@ -21,6 +22,7 @@ from .message_types import RegisteredType, field_names_of, why_not_whole
 
 T = TypeVar("T")
 Code = Literal["server", "event handler"]
+LIBRARY = "quorate."  # begins the names of its own types
 
 
 def runs_as(thing: object) -> Code | None:
@@ -64,6 +66,9 @@ class Exports:
         self._factories: dict[type, Factory] = {}
         self._registered: dict[type, RegisteredType[Any]] = {}
         self._has_pool = False
+        self._renamed: dict[str, type] = {}  # see `follow_renames`
+        self._versions: Sequence[Collection[str]] = ()
+        self._by_class_part: dict[str, set[type]] | None = None  # made at its first use
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Export an object under a name, and return it.
@@ -77,7 +82,7 @@ class Exports:
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
         that were created under them. Nodes may have different versions of a dataclass: the receiver ignores unknown
-        fields, and uses the defaults of missing ones.
+        fields, and uses the defaults of missing ones. A type that was only moved to another module needs no `formerly`.
 
         Raises `ConfigError` if the object cannot be exported, or if another one has the name.
         """
@@ -123,6 +128,7 @@ class Exports:
                 raise ConfigError(f"the name {one!r} is already used for {self._things[one]!r:.200}")
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
+        self._by_class_part = None
         if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
             self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)
         if runs_as(thing) == "server":
@@ -135,6 +141,42 @@ class Exports:
     def exported(self) -> tuple[Any, ...]:
         """All exported classes and functions."""
         return tuple(self._names)
+
+    def names(self) -> Collection[str]:
+        """All names under which something is exported, also those of `formerly`."""
+        return self._things.keys()
+
+    def names_of(self, thing: object) -> list[str]:
+        """The present name of an object, and its known former ones."""
+        return [name for name, one in (self._renamed | self._things).items() if one is thing]
+
+    def follow_renames(
+        self, synonyms: Mapping[str, Sequence[str]], versions: Sequence[Collection[str]]
+    ) -> None:
+        """Accept the `synonyms` of exported types. `versions` has the type names of programs: two in one are different types."""
+        self._renamed, self._versions, self._by_class_part = {}, versions, None
+        for name, group in synonyms.items():
+            kinds = {
+                kind for kind in map(self._things.get, group) if isinstance(kind, type) and not runs_as(kind)
+            }
+            if (kind := self._the_one(name, kinds)) is not None:
+                self._renamed[name] = kind
+
+    def _moved(self, name: str) -> type | None:
+        """The only exported type that has this name, but for its module."""
+        if self._by_class_part is None:
+            self._by_class_part = {}
+            for known, kind in (self._renamed | self._things).items():
+                if isinstance(kind, type) and not runs_as(kind) and not kind.__module__.startswith(LIBRARY):
+                    for part in filter(None, (class_part(known), class_part(default_name(kind)))):
+                        self._by_class_part.setdefault(part, set()).add(kind)
+        return self._the_one(name, self._by_class_part.get(class_part(name), ()))
+
+    def _the_one(self, name: str, kinds: Collection[type]) -> type | None:
+        if len(kinds) != 1:
+            return None
+        [kind] = kinds
+        return None if any(name in one and self._names[kind] in one for one in self._versions) else kind
 
     def factory_of(self, kind: type) -> Factory | None:
         """The factory with which a class was exported, if any."""
@@ -170,12 +212,13 @@ class Exports:
         return self._names.get(kind)
 
     def message_type(self, name: str) -> type | None:
-        thing = self._things.get(name)
+        """Like `class_named`, for a type of values. Unlike that, it also returns a type that only seems to have been moved."""
+        thing = self._things.get(name) or self._renamed.get(name) or self._moved(name)
         return thing if isinstance(thing, type) and runs_as(thing) is None else None
 
     def class_named(self, name: str) -> type | None:
         """See `MessageTypes`."""
-        thing = self._things.get(name)
+        thing = self._things.get(name) or self._renamed.get(name)
         return thing if isinstance(thing, type) else None
 
     def registration(self, kind: type) -> RegisteredType[Any] | None:
@@ -205,6 +248,13 @@ def default_name(thing: object) -> str:
     if isinstance(thing, type) and "_quorate_name" in vars(thing):
         return str(vars(thing)["_quorate_name"])
     return f"{name_of_module(getattr(thing, '__module__', ''))}.{getattr(thing, '__qualname__', '')}"
+
+
+def class_part(name: str) -> str:
+    """The default name of a user's class without its module: "Order.Line" of "shop.Order.Line". Empty for other names."""
+    parts = [] if name.startswith(LIBRARY) else name.rsplit(".", 8)[1:]
+    classes = takewhile(lambda part: part.lstrip("_")[:1].isupper(), reversed(parts))
+    return ".".join(reversed(list(classes)))
 
 
 def name_of_module(module: str) -> str:

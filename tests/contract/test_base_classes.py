@@ -148,6 +148,7 @@ async def test_a_state_without_a_mark_counts_as_converted(stage, caplog):
     assert caplog.text.count("counts as copied") == len(stage.subjects)
 
 
+@pytest.mark.long
 @on_stage(KeepsBoth, KeepsBothByHelper)
 async def test_a_durable_gets_its_own_checkpoint_at_each_start(stage):
     await two_more_starts(stage, [])

@@ -1,7 +1,5 @@
 """A class that was renamed with `formerly` keeps its states through later deploys."""
 
-import quorate
-
 from .probes import DurableProbe, Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
 
@@ -37,14 +35,14 @@ async def test_a_rename_can_be_rolled_back_and_made_again(stage):
 
 
 @on_stage(Probe, DurableProbe)
-async def test_entities_need_formerly_once_and_singletons_are_refused_without_it(stage):
+async def test_formerly_is_needed_only_once(stage):
     await stage.tell("save", "old")
     formerly = rename(stage)
     await deploy(stage, formerly)
     await stage.tell("save", "new")
     await deploy(stage)
-    words, refused = ["old", "new"], quorate.SingletonConflict
-    assert await stage.ask("read") == stage.by_kind(singleton=refused, partitioned=refused, entity=words)
+    words = ["old", "new"]
+    assert await stage.ask("read") == stage.all_are(words)
     await deploy(stage, formerly)
     assert await stage.ask("read") == stage.all_are(words)
 

@@ -31,7 +31,6 @@ _KEPT_BODY_BYTES = 300
 _SMALL_INT_BYTES = 256
 _ANY_LENGTH = -1
 _TUPLE, _BIG_INT = int(Code.TUPLE), int(Code.BIG_INT)
-_ADVICE = "is exported on this node; export it with node.export()"
 
 
 @dataclass(slots=True, eq=False)
@@ -48,6 +47,7 @@ class _Message:
     kind: type
     names: frozenset[str] | None  # None: it takes any field
     is_model: bool
+    is_moved: bool  # only its class name matches, so no field may be dropped
     warned: bool = False
 
 
@@ -246,6 +246,12 @@ class Decoder:
         self._has_unknown = True
         return _Unknown(problem)
 
+    def _not_exported(self, sort: str, name: str) -> _Unknown:
+        return self._unknown(
+            f"no {sort} {name[:200]!r} is exported on this node; export it with node.export(). If it was renamed or moved, "
+            f"export the new one with formerly=[{name[:200]!r}]"
+        )
+
     def _needed(self, code: int, body: Any) -> Any:
         """A body without the fields that this node ignores."""
         if type(body) is not list or code not in FIELD_COUNTS:
@@ -267,7 +273,11 @@ class Decoder:
             if kind is None or names is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
-            self._message_types[name] = _Message(kind, None if is_open else frozenset(names), is_model(kind))
+            is_moved = self._messages.class_named(name) is None
+            message = _Message(kind, None if is_open else frozenset(names), is_model(kind), is_moved)
+            if is_moved:  # a peer could send any number of such names
+                return message
+            self._message_types[name] = message
         return self._message_types[name]
 
     def _message(self, body: Any) -> object:
@@ -277,14 +287,18 @@ class Decoder:
             name, fields = checked(body, str, dict)
         message = self._message_types.get(name) or self._message_type(name)
         if message is None:
-            return self._unknown(f"no message type {name[:200]!r} {_ADVICE}")
+            return self._not_exported("message type", name)
         if message.names is not None and not message.names.issuperset(fields):
+            if message.is_moved:
+                return self._not_exported("message type", name)
             fields = _known_fields(name, message, message.names, fields)
         try:
             if message.is_model:
                 return create_model(message.kind, fields, unset=body[2] if len(body) > 2 else [])
             return message.kind(**fields)
         except Exception as error:  # the user's __post_init__ may raise anything
+            if message.is_moved:
+                return self._not_exported("message type", name)
             raise DecodeError(f"cannot create {name!r} from the received fields: {explain(error)}") from error
 
     def _registered(self, body: Any) -> object:
@@ -292,7 +306,7 @@ class Decoder:
         kind = self._messages.message_type(name)
         registered = None if kind is None else self._messages.registration(kind)
         if registered is None:
-            return self._unknown(f"no registered type {name[:200]!r} {_ADVICE}")
+            return self._not_exported("registered type", name)
         try:
             return registered.unpack(plain)
         except Exception as error:  # the user's function may raise anything
@@ -316,13 +330,13 @@ class Decoder:
     def _class(self, body: Any) -> object:
         (name,) = checked([body], str)
         kind = self._messages.class_named(name)
-        return kind if kind is not None else self._unknown(f"no class {name[:200]!r} {_ADVICE}")
+        return kind if kind is not None else self._not_exported("class", name)
 
     def _enum(self, body: Any) -> object:
         name, member = checked(body, str, object)
         kind = self._messages.message_type(name)
         if kind is None or not issubclass(kind, Enum):
-            return self._unknown(f"no enum {name[:200]!r} {_ADVICE}")
+            return self._not_exported("enum", name)
         if type(member) is str:
             found = kind.__members__.get(member)
             return found if found is not None else self._unknown(f"enum {name!r} lacks {member[:200]!r}")

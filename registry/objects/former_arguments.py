@@ -1,0 +1,43 @@
+"""Recognises the repetition of a call with a key after a deploy has renamed a type in its arguments.
+
+The stored digest of the arguments has the names of their enums and registered types.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import islice, product
+from typing import Any
+
+from quorate.core import Codec, EncodeError, Exports
+from quorate.core.values.canonical import fingerprint
+from quorate.core.values.message_types import NoMessages, RegisteredType
+from quorate.registry.routing.once import DIGEST_BYTES, by_position
+
+TRIES = 32  # combinations of names
+
+
+class _Renamed(NoMessages):
+    """Exports, of which some have other `names`. Those that an encoder asks for are added."""
+
+    def __init__(self, exports: Exports, names: Mapping[type, str]) -> None:
+        self.names = dict(names)
+        self._exports = exports
+
+    def message_name(self, kind: type) -> str | None:
+        name = self._exports.message_name(kind)
+        return name and self.names.setdefault(kind, name)
+
+    def registration(self, kind: type) -> RegisteredType[Any] | None:
+        return self._exports.registration(kind)
+
+
+def former_digests(
+    exports: Exports, method: object, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Iterator[bytes]:
+    """The digests that a call had under the other names of its types."""
+    call, used = by_position(method, name, args, kwargs), _Renamed(exports, {})
+    with suppress(EncodeError):  # such as a reference, which only the node's codec can encode
+        Codec(used).encode_call(*call)
+        for names in islice(product(*map(exports.names_of, used.names)), TRIES):
+            renamed = _Renamed(exports, dict(zip(used.names, names, strict=True)))
+            yield fingerprint(Codec(renamed), *call, DIGEST_BYTES)

@@ -1,0 +1,193 @@
+"""A deploy renames or moves classes and their types, and two more starts follow. All that has a given name keeps its state."""
+
+import enum
+from dataclasses import make_dataclass
+from itertools import product
+
+import pydantic
+import pytest
+
+import quorate
+from quorate.jepsen_like import simulate
+
+from .probes import DurableProbe, Probe
+from .stage import CLIENT, DEPLOYS, FIRST, KINDS, SECOND, Subject, staged
+
+FIRST_VERSION = ("shop", "")
+CHANGES = {"renamed": ("shop", "New"), "moved": ("shop.models", ""), "both": ("models", "New")}
+
+
+def frozen(module, name, **fields):
+    kind = make_dataclass(name, list(fields.items()), frozen=True)
+    kind.__module__ = module
+    return kind
+
+
+class Typed(Probe):
+    """Keeps each word in a dataclass, which has a model, which has an enum."""
+
+    def entry(self, word):
+        entry, detail, plan = self.state_types[:3]
+        return entry(word, detail(plan=plan.PRO))
+
+    def _put(self, word):
+        super()._put(self.entry(word))
+
+    def read(self):
+        assert all(one == self.entry(one.word) for one in self._words())
+        return [one.word for one in self._words()]
+
+    async def plan(self, word, after_s):
+        await self.set_reminder(self.due, self.entry(word), after_s=after_s)
+
+    async def due(self, entry):
+        await self.save(entry.word)
+
+
+class TypedValue(Typed, DurableProbe):
+    def order(self, plan):
+        self.state["orders"] = self.state.get("orders", 0) + 1
+        return self.entry(self.state["orders"])
+
+
+class TypedTable(TypedValue):
+    def _put(self, word):
+        self.state["rows"][len(self.state["rows"])] = self.entry(word)
+
+    def _words(self):
+        return list(self.state["rows"].values())
+
+
+def version(module, prefix, *, named=KINDS, more=()):
+    """The subjects of one version. The classes of the `named` kinds have `name=`."""
+    plan = enum.Enum(prefix + "Plan", "PRO FREE", module=module)
+    detail = pydantic.create_model(
+        prefix + "Detail", __module__=module, __config__={"frozen": True}, plan=(plan, ...)
+    )
+    types = (frozen(module, prefix + "Entry", word=str, detail=detail), detail, plan, *more)
+    subjects = []
+    for kind, style in product(KINDS, (Typed, TypedValue, TypedTable)):
+        key = kind.title() + style.__name__
+        members = {"partitioned": kind == "partitioned", "__module__": module, "state_types": types}
+        subjects.append(
+            Subject(kind, type(prefix + key, (style,), members, name=key if kind in named else None), key)
+        )
+    return subjects
+
+
+def play(story, subjects):
+    async def main():
+        async with staged(subjects) as stage:
+            await stage.tell("save", "old")
+            await story(stage)
+
+    simulate(main)
+
+
+async def order(stage):
+    """Make the same call with a key. Returns the numbers of the orders."""
+
+    async def call(one):
+        ref = (await stage.ref(one, SECOND)).within(30).once("order")
+        return (await ref.call(one.cls.order, one.cls.state_types[2].PRO)).word
+
+    durable = [one for one in stage.subjects if issubclass(one.cls, quorate.Durable)]
+    return set(await stage.each(lambda one: stage.sim.start(SECOND, call(one)), durable))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("named", [KINDS, ["entity"]], ids=["all named", "entities named"])
+@pytest.mark.parametrize(("change", "how"), list(zip(CHANGES, DEPLOYS, strict=True)))
+def test_states_reminders_and_kept_replies_survive(change, how, named):
+    async def story(stage):
+        await stage.tell("plan", "due", 60)
+        assert await order(stage) == {1}
+        stage.subjects, words = version(*CHANGES[change], named=named), ["old"]
+        for start in (how, "killed", "rolling"):
+            await stage.deploy(start)
+            assert await stage.ask("read") == stage.all_are(words)
+            assert await order(stage) == {1}
+            await stage.tell("save", start)
+            words.append(start)
+        await stage.sim.run_for(45)
+        assert await stage.ask("read") == stage.all_are([*words, "due"])
+
+    play(story, version(*FIRST_VERSION, named=named))
+
+
+def test_old_and_new_nodes_serve_each_other_and_a_second_rename_can_be_rolled_back():
+    async def story(stage):
+        old, new = stage.subjects, version("shop", "New", named=["entity"])
+        await stage.sim.stop(SECOND)
+        stage.subjects = new
+        stage.export(nodes=[SECOND])
+        await stage.start(SECOND)
+        assert await order(stage) == {1}
+        for worker, callers in ((SECOND, new), (FIRST, old)):
+            await stage.tell("read", subjects=callers)
+            await stage.sim.run_for(1)
+            await stage.pin(worker)
+            await stage.until_on(worker)
+            await stage.tell("save", worker, subjects=callers)
+        for stage.subjects in (version("models", "Newer", named=["entity"]), old):
+            await stage.deploy("stopped")
+            await stage.tell("save", "more")
+        assert await stage.ask("read") == stage.all_are(["old", SECOND, FIRST, "more", "more"])
+
+    play(story, version(*FIRST_VERSION, named=["entity"]))
+
+
+@pytest.mark.long
+def test_a_type_with_two_possible_successors_is_left_alone_until_formerly_names_one():
+    async def story(stage):
+        stage.subjects = version("shop", "New", more=[frozen("shop", "Twin", word=str, detail=object)])
+        await stage.deploy("stopped")
+        for one in stage.subjects:
+            with pytest.raises(quorate.QuorateError, match=r"formerly=\[.{1,3}shop.Entry"):
+                await stage.call(one, "read")
+        for worker in (FIRST, SECOND):
+            stage.sim.node(worker).export(stage.subjects[0].cls.state_types[0], formerly=["shop.Entry"])
+        await stage.sim.run_for(15)
+        assert await stage.ask("read") == stage.all_are(["old"])
+
+    play(story, version(*FIRST_VERSION))
+
+
+class Unrelated(quorate.Singleton):
+    def __init__(self, world):
+        self.world = world
+
+
+def singletons(**classes):
+    """Subjects by key. Each is the name of a class and its base."""
+    made = {one: type(one[0], one[1:], {"__module__": "shop"}) for one in classes.values()}
+    return [Subject("singleton", made[one], key) for key, one in classes.items()]
+
+
+@pytest.mark.parametrize(
+    ("classes", "why"),
+    [
+        ({"x": ("Mailer", Unrelated)}, "methods differ"),
+        ({"x": ("Left", Probe), "y": ("Right", Probe)}, "may belong to shop.Right"),
+        ({"x": ("Left", Probe), "y": ("Old", Probe)}, "still in use"),
+        ({"x": ("New", Probe)}, None),
+    ],
+)
+def test_a_class_gets_all_singletons_of_a_former_one_or_none(classes, why):
+    async def story(stage):
+        [old] = stage.subjects
+        other = Subject("singleton", old.cls, "y")
+        await stage.call(other, "save", "old")
+        stage.subjects = singletons(**classes)
+        await stage.deploy("stopped")
+        asking = stage.sim.start(CLIENT, stage.ref(stage.subjects[0]))
+        if why is None:
+            await asking
+        else:
+            with pytest.raises(quorate.SingletonConflict, match=rf"{why}.*formerly=\['shop.Old'\]"):
+                await asking
+            stage.subjects = [old]
+            await stage.deploy("stopped")
+        assert await stage.ask("read", subjects=[old, other]) == {"x": ["old"], "y": ["old"]}
+
+    play(story, singletons(x=("Old", Probe)))
