@@ -30,6 +30,7 @@ from quorate.registry.routing.once import ONCE
 from quorate.registry.states.owned import Pending
 
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
+from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
 from .reminders import Unsaved
 from .singleton import LastSave, Singleton
@@ -95,7 +96,7 @@ class Durable(Singleton[Any]):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
         methods = cls._quorate_methods.items()
-        keyed = {name + ONCE: _keyed(method) for name, method in methods if name.isidentifier()}
+        keyed = {name + ONCE: _keyed(name, method) for name, method in methods if name.isidentifier()}
         cls._quorate_set_methods({name: _saving(method) for name, method in methods} | keyed)
 
     @property
@@ -359,7 +360,7 @@ async def _rest(state: StoredState, message: Message, steps: Awaitable[Any]) -> 
     return without_views(await steps)
 
 
-def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
+def _keyed(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
     """The variant of a method for calls with a key."""
     concurrent = hasattr(method, "_quorate_reentrant")
 
@@ -375,9 +376,13 @@ def _keyed(method: Callable[..., Any]) -> Callable[..., Any]:
         )
         kept.begins()
         run = partial(run_beside, server, kept, message) if concurrent else partial(_run, method, server)
+        former = partial(former_digests, server._quorate_cell.kernel.exports, method, name, args, kwargs)
         try:
             return await _saved(
-                state, kept.answer(token, first, method, message, partial(run, args, kwargs)), (), message
+                state,
+                kept.answer(token, first, method, message, partial(run, args, kwargs), former),
+                (),
+                message,
             )
         except Exception as error:
             not_saved = error is state._failure or (

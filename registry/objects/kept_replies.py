@@ -118,6 +118,7 @@ class KeptReplies:
         method: object,
         message: Message,
         run: Callable[[], Awaitable[object]],
+        former_digests: Callable[[], Iterator[bytes]],
     ) -> Answer:
         """Return the kept reply, or a refusal, or else `run` the method. The reply counts when the state is saved."""
         row, arguments, state = ROW + token[:DIGEST_BYTES], token[DIGEST_BYTES:], self._state
@@ -128,7 +129,7 @@ class KeptReplies:
         if data is not None:
             at, kind, known = HEAD.unpack_from(data)
             if first is not None or now < at + self._for_s:
-                if known != arguments:
+                if known != arguments and known not in former_digests():
                     return (
                         REUSED,
                         b"was refused: an earlier call with that key was carried out, with another method or other arguments. This one has changed nothing",

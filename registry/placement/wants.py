@@ -43,10 +43,12 @@ from quorate.registry.records.keys import (
     singletons_partition,
 )
 from quorate.registry.records.members import Member, decode_member, member_key
+from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
+ADOPTED_S = 6.0  # until a start that has failed is tried again
 JOINING_S = 3.0  # until a node that has just opened has a record
 LOOK_S = 0.05  # how often to look whether a removed singleton has stopped, or a node has joined
 STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then the message in progress
@@ -62,7 +64,8 @@ def left_by(name: bytes) -> list[Op]:
 class Wants:
     """Adds, changes and removes the specs of singletons and partitions."""
 
-    def __init__(self, node: ProcessNode, store: Store, directory: Directory) -> None:
+    def __init__(self, node: ProcessNode, store: Store, directory: Directory, renames: Renames) -> None:
+        self._renames = renames
         self._node = node
         self._store = store
         self._directory = directory
@@ -82,7 +85,9 @@ class Wants:
             entity_key(partition, key)  # raises `TooLarge`
             if partition not in self._directory.wants:
                 await self._add_partition(partition, timeout_s)
-        item = await self._create(key, want, timeout_s)
+        item = await self._create(
+            key, replace(want, kind=self._renames.kind_to_record(key, want.kind)), timeout_s
+        )
         if item is None:
             if not self._directory.is_exported(want.kind):
                 log_about(self._node, term, kind=want.kind).warning(
@@ -91,17 +96,27 @@ class Wants:
             return want
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
-            if isinstance(kind, str):
-                raise SingletonConflict(
-                    f"the singleton {term!r} is a {known.kind}, not a {kind}; nothing was changed"
-                )
-            raise SingletonConflict(
-                f"the singleton {term!r} is a {known.kind}, not a {want.kind}. If the class was renamed, export it on all nodes "
-                f"with its old name: node.export({kind.__name__}, formerly=[{known.kind!r}])"
-            )
+            await self._adopt(key, known, kind, timeout_s)
         if replace(known, **settings) != known:
             await self._change(term, lambda want: replace(want, **settings), timeout_s)
         return known
+
+    async def _adopt(
+        self, key: bytes, known: SingletonSpec, kind: type | str, timeout_s: float | None
+    ) -> None:
+        """Let a renamed class have a singleton. If starts have failed for lack of the old class, wait for the next one."""
+        if (why := await self._renames.why_not_adopted(key, known, kind)) is not None:
+            name = kind if isinstance(kind, str) else self._node.exports.known_as(kind)
+            raise SingletonConflict(
+                f"the singleton {known.key!r} is a {known.kind}, not a {name}; nothing was changed. That does not count as a "
+                f"rename, because {why}. If it is one, export the class on all nodes with its old name: "
+                f"node.export({getattr(kind, '__name__', '...')}, formerly=[{known.kind!r}])"
+            )
+        until = self._clock.monotonic() + (ADOPTED_S if timeout_s is None else min(ADOPTED_S, timeout_s))
+        while (failure := self._directory.failure(known.partition(key) or key)) is not None:
+            if NotASingleton.__name__ not in failure.error or self._clock.monotonic() >= until:
+                return
+            await sleep(self._clock, LOOK_S)
 
     def _new_spec(self, term: object, kind: type | str, settings: Mapping[str, Any]) -> SingletonSpec:
         """A singleton of a partitioned class shares its owner, unless it has to be placed by itself."""
@@ -316,6 +331,8 @@ class Wants:
     def names(self, name: str, kind: type | str) -> bool:
         """Whether a class is, or was, exported under that name. If it is given by a name, only a node that exports it knows others."""
         exports = self._node.exports
+        if self._renames.are_one(name, kind if isinstance(kind, str) else exports.known_as(kind)):
+            return True
         if isinstance(kind, str):
             found = exports.startable(kind)
             return name == kind or (found is not None and exports.startable(name) is found)

@@ -18,6 +18,7 @@
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte;
                also the states that wait for their `reconcile` (see `shards/merges.py`)
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
+    sr/...     renamed classes and types                  durable; see `renames.py`
     su/<name>  fences of the first release's states       durable; see `unlisted.py`
     sb/        the id by which a database knows the cluster  see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
@@ -57,6 +58,7 @@ COMMANDS = b"sq/"
 NEW_FENCES = b"sn/"
 ENTITIES = b"se/"
 IDENTITIES = b"si/"
+RENAMES = b"sr/"
 STORED = b"sd/"
 IN_USE = b"sk/"
 PARTS = b"sp/"

@@ -39,7 +39,7 @@ _REFUSALS: dict[int, type[QuorateError]] = {BEGUN: PartlyDone, REUSED: KeyReused
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
 
 
-def _by_position(
+def by_position(
     method: Any, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """The name and the arguments of a call, so that `pay(5)` equals `pay(amount=5)`."""
@@ -89,7 +89,7 @@ class OnceRef(Ref[S_co]):
         kernel, name, limit_s = self._kernel, method_name(method), self._timeout_s
         variant = Variant(name + ONCE, drops_late=hasattr(method, "_quorate_drops_late"))
         token = self._digest + fingerprint(
-            kernel.codec, *_by_position(method, name, args, kwargs), DIGEST_BYTES
+            kernel.codec, *by_position(method, name, args, kwargs), DIGEST_BYTES
         )
         began, first, backoff = kernel.clock.monotonic(), kernel.clock.wall(), None
         call: Any = self._ref.call

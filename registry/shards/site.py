@@ -17,6 +17,7 @@ from quorate.registry.objects.versions import Versioned
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name
+from quorate.registry.records.renames import Renames
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.owned import Stores
@@ -50,6 +51,7 @@ class Site:
         node: ProcessNode,
         store: Store,
         directory: Directory,
+        renames: Renames,
         transport: SingletonTransport,
         config: HostConfig,
         ref: Callable[[bytes, bytes], Ref[Any]],
@@ -62,6 +64,7 @@ class Site:
         self.now = self.clock.monotonic
         self.store = store
         self.directory = directory
+        self.renames = renames
         self.transport = transport
         self.task = transport.task
         self.config = config
@@ -129,7 +132,7 @@ class Site:
     def kind_of(self, name: bytes) -> type[Singleton[Any]] | None:
         """The class of the objects in a shard, if it is `runnable`."""
         spec = self.directory.wants.get(name)
-        return None if spec is None else self.runnable(spec.kind)
+        return None if spec is None else self.runnable(self.renames.kind_for(name, spec))
 
     def encode_state(self, state: object, what: str) -> bytes:
         """Encode a state, whatever its size, because it must not be lost. Raises `EncodeError`."""

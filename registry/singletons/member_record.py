@@ -53,7 +53,7 @@ class MemberRecord:
             self._site.transport.pid,
             self._weight,
             self.draining or self.drained,
-            self._identities.offered(self._site.kinds()),
+            self._identities.offered(self._site.kinds()) | self._site.renames.adopted(),
             nothing_before=self._nothing_before,
             labels=self._labels,
             since=0 if self._host.keeper.parking.any_aside else self.first_session,

@@ -23,6 +23,7 @@ from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.eras import Eras
 from quorate.registry.records.parking import Parking
+from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
@@ -64,8 +65,11 @@ class Parts:
         self._clock = node.runtime.clock
         transport = self.transport = SingletonTransport(node, self)
         directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock)
-        self.wants = Wants(node, store, directory)
-        self.host = Host(Site(node, store, directory, transport, config, self._ref, states), Parking(disk))
+        renames = self._renames = Renames(store, directory, node.exports, transport.task)
+        self.wants = Wants(node, store, directory, renames)
+        self.host = Host(
+            Site(node, store, directory, renames, transport, config, self._ref, states), Parking(disk)
+        )
         self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
         self.sweeper = Sweeper(self.host.site.stores)
         self._dropped_jobs = DroppedJobs(self.host.site)
@@ -82,10 +86,14 @@ class Parts:
         self._exported: set[type] = set()  # the classes that `_start_exported` has seen
         self._eras = Eras(store)
         self._many = MANY
+        self._declares = False
+        self._has_joined = asyncio.Event()
 
     def open(self, get: Get | None) -> None:
         """`get(name)` has a singleton run. Without it, exports start nothing."""
         self.transport.submit(self.directory.open)
+        self._declares = get is not None
+        self._renames.open()
         self.sweeper.open()
         self._dropped_jobs.open()
         self.catalog.open()
@@ -100,6 +108,7 @@ class Parts:
         self._session_watch.cancel()
         self._leader_watch.cancel()
         self.directory.close()
+        self._renames.close()
         self.sweeper.close()
         self._dropped_jobs.close()
         self.catalog.close()
@@ -170,6 +179,8 @@ class Parts:
         if self._eras.changed():
             self._exported.clear()
         if opened:
+            self._has_joined.set()
+            self._renames.look(records=self._declares)
             self.transport.submit(self.record.write)
 
     def _report_lost(self) -> None:
@@ -207,6 +218,7 @@ class Parts:
         self._due = now + TICK_S
         self._tick_timer = self._clock.call_later(TICK_S, self._tick, get)
         self.directory.tick(self._clock.monotonic())
+        self._renames.look(records=self._declares)
         self.transport.submit(self.host.tick)
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)
@@ -245,6 +257,7 @@ class Parts:
 
     async def _start_only_one(self, get: Get, name: Name[Any]) -> None:
         """Have an exported function run."""
+        await self._has_joined.wait()  # `Renames` needs a present copy of the store
         while True:
             try:
                 await get(name)
