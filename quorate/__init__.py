@@ -14,6 +14,7 @@ import importlib as _importlib
 from typing import TYPE_CHECKING
 
 from . import aliases as _aliases
+from .release import VERSION as _VERSION
 
 if TYPE_CHECKING:
     from quorate.consensus import (
@@ -199,7 +200,7 @@ if TYPE_CHECKING:
     from .presets import Preset
     from .topology import NodeInfo, Topology
 
-__version__ = "0.4.0"
+__version__ = _VERSION
 
 __all__ = [
     "EVENT_TIMEOUT",

@@ -180,6 +180,10 @@ class Identities:
         self._recording: set[type] = set()
         self._displaced: set[type] = set()  # another class has their identity as its name, which was logged
 
+    def is_recording(self) -> bool:
+        """Whether `offered` still leaves a class out."""
+        return bool(self._recording)
+
     def offered(self, kinds: Iterable[str]) -> frozenset[str]:
         """Those of these exported names whose classes may run here. For the others, this begins what is missing."""
         if self._eras.changed():

@@ -20,7 +20,7 @@
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
     sr/...     renamed classes and types                  durable; see `renames.py`
     su/<name>  fences of the first release's states       durable; see `unlisted.py`
-    sb/        the id by which a database knows the cluster  see `states/records.py`
+    sb/...     the cluster and its state store            see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
