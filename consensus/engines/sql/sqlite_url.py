@@ -1,12 +1,19 @@
 """Reads the URL of an SQLite file, for the coordination store and for states."""
 
+import logging
 import os
 import re
+import sys
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import parse_qsl, unquote
 
 from quorate.core import ConfigError
 
+log = logging.getLogger("quorate.consensus")
+
+# Docker and systemd keep the comment of an env file. "store #1.db" has none.
+_COMMENT = re.compile(r"\s+#(\s.*|[^./]*)\Z", re.DOTALL)
 _URL = re.compile(r"sqlite3?(\+\w+)?://([^?]*)\??(.*)", re.IGNORECASE | re.DOTALL)
 _EXAMPLES = "sqlite://quorate.db, or sqlite:///var/lib/app/quorate.db"
 # These tune another client's connections.
@@ -14,28 +21,58 @@ _IGNORED = ("_busy_timeout", "cache", "check_same_thread", "connection_limit", "
 
 
 def sqlite_path(url: str) -> Path | None:
-    """The file of a `sqlite://` URL; None for any other. Raises `ConfigError`, which never has the value of a parameter."""
-    if (found := _URL.fullmatch(url)) is None:
+    """The file of a `sqlite://` URL; None for any other. Raises `ConfigError`, which never has the value of a parameter.
+
+    A comment is dropped, and `%20` and the like are decoded, unless a file or its folder has the name as it is written.
+    """
+    written, bare = _URL.fullmatch(url), _URL.fullmatch(_COMMENT.sub("", url))
+    if written is None or bare is None:
         return None
-    driver, text, query = found[1], found[2].strip(), found[3]
-    if driver or text.startswith(("//", "/./", "/../", "/~/")):  # only SQLAlchemy's rule explains these
-        text = text.removeprefix("/")
-    if text.startswith("file:"):
-        text = _path_of_uri(text)
-    if text.strip("/") in ("", ":memory:") or "\0" in text:
+    text = _text_of_path(bare, decodes=True)
+    path, literal = Path(text), Path(_text_of_path(written, decodes=False))
+    if literal != path and (
+        os.path.isfile(literal) or (literal.parent != path.parent and os.path.isdir(literal.parent))
+    ):
+        path = literal
+    elif text.strip("/") in ("", ":memory:") or "\0" in text:
         raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLES}")
-    for name, value in parse_qsl(query, keep_blank_values=True):
+    for name, value in parse_qsl(bare[3], keep_blank_values=True):
         if name not in _IGNORED and (name, value) != ("mode", "rwc"):
             raise ConfigError(
                 f"the parameter {name!r} of the SQLite URL is not supported. Give only the path of a file: {_EXAMPLES}"
             )
-    path = Path(os.path.expanduser(text))
-    if path.parent == Path("/") and not os.access("/", os.W_OK) and not os.access(path, os.F_OK):
-        raise ConfigError(
-            f"the SQLite URL names {path}, which cannot be created. Unlike in SQLAlchemy, three slashes begin an absolute "
-            f"path. For a file in the working directory, write sqlite://{path.name}"
-        )
+    if path.parent == Path("/") and not bare[2].startswith(("//", "file:")):
+        _explain_three_slashes(path)
     return path
+
+
+def _text_of_path(url: re.Match[str], *, decodes: bool) -> str:
+    driver, text = url[1], url[2].strip()
+    has_drive = sys.platform == "win32" and re.match(r"/[A-Za-z]:", text)
+    if (
+        driver or has_drive or text.startswith(("//", "/./", "/../", "/~/"))
+    ):  # only SQLAlchemy's rule explains these
+        text = text.removeprefix("/")
+    if text.startswith("file:"):
+        text = _path_of_uri(text)
+    elif decodes:
+        with suppress(UnicodeDecodeError):  # as in "100%efficient.db"
+            text = unquote(text, errors="strict")
+    return text if "\0" in text else os.path.expanduser(text)
+
+
+def _explain_three_slashes(path: Path) -> None:
+    advice = (
+        "Unlike in SQLAlchemy, three slashes begin an absolute path. For a file in the working directory, write "
+        f"sqlite://{path.name}"
+    )
+    if not os.access("/", os.W_OK) and not os.access(path, os.F_OK):
+        raise ConfigError(f"the SQLite URL names {path}, which cannot be created. {advice}")
+    log.warning(
+        "the SQLite URL names %s in the root folder, which a container loses when it is replaced. %s, and move the file there "
+        "while no node runs. To keep it where it is, write sqlite:///%s",
+        *(path, advice, path),
+    )
 
 
 def _path_of_uri(uri: str) -> str:
