@@ -14,15 +14,23 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, TypeVar
 
 from crc32c import crc32c
 
 from quorate.consensus import KeyValue
+from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.consensus.engines.sql.sqlite_connection import (
+    SqliteConnection,
+    SqliteProblem,
+    Work,
+    create_private,
+)
 from quorate.registry.records.keys import sized
 
 from .journal import Progress, after, changes_of, prefix_of
-from .sqlite import Damaged, SqliteFile
+
+T = TypeVar("T")
 
 FILE = "states.db"
 _ROW_REMOVED = "CREATE TRIGGER IF NOT EXISTS row_removed AFTER DELETE ON rows BEGIN UPDATE total SET crcs = crcs - OLD.crc; END"
@@ -31,7 +39,6 @@ PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA fullfsync = ON;
 PRAGMA secure_delete = OFF;
-PRAGMA journal_size_limit = 16777216;
 PRAGMA temp_store = MEMORY;  -- for the statement journals of the triggers
 PRAGMA recursive_triggers = ON;  -- REPLACE then runs row_removed
 BEGIN;
@@ -47,6 +54,19 @@ COMMIT;
 # Rows of the first format have this until `check_page` reads them. It must not be 0 or -1, which an erased sector would yield.
 NO_CRC = -0x5A3C96E1
 PAGE_ROWS, PAGE_BYTES = 2000, 1024 * 1024
+DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)  # the last: another schema
+# Other errors pass, as that of a full disk.
+NOT_SYNCED = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
+
+
+class Damaged(sqlite3.DatabaseError):
+    """Damage that SQLite itself does not notice."""
+
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+
+
+class Lost(OSError):
+    """The file was deleted or replaced. After a restart, the node copies another replica."""
 
 
 class Mark(NamedTuple):
@@ -69,8 +89,63 @@ class Page(NamedTuple):
     rest: bytes | None
 
 
-def open_file(path: str | Path) -> SqliteFile:
-    return SqliteFile(path, SCHEMA, check_replica=_prepare)
+class Database(Protocol):
+    """An SQLite database that does not block the event loop."""
+
+    async def run(self, work: Work[T]) -> T:
+        """Run one transaction, after all earlier ones. It is durable when this returns. Raises `OSError`."""
+        ...
+
+    async def close(self) -> None: ...
+
+
+class ReplicaFile:
+    """A `Database` that is checked before its first use. It is never used again once it was damaged, or could not be synced."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._connection = SqliteConnection(path, synced=True, set_up=self._set_up)
+        self._checked = False
+        self._damage = ""
+
+    async def run(self, work: Work[T]) -> T:
+        def transaction(database: Connection) -> T:
+            database.execute("BEGIN")
+            return work(database)
+
+        self._require_undamaged()
+        try:
+            result = await self._connection.run(transaction)
+        except DatabaseProblem as problem:
+            if isinstance(problem, SqliteProblem) and (
+                problem.code & 0xFF in DAMAGE or problem.code in NOT_SYNCED
+            ):
+                self._damage = self._damage or str(problem)
+            self._require_undamaged()
+            raise OSError(f"{self._path}: {problem}") from problem
+        self._require_undamaged()  # an earlier transaction may have failed meanwhile
+        return result
+
+    async def close(self) -> None:
+        if not self._checked:
+            self._connection.interrupt()  # the check of a large file takes long
+        await self._connection.close()
+
+    def _set_up(self, database: Connection) -> None:
+        database.executescript(SCHEMA)
+        if not self._checked:
+            _prepare(database)
+            self._checked = True
+
+    def _require_undamaged(self) -> None:
+        if why := self._damage or self._connection.lost:
+            raise (Lost if self._connection.lost else OSError)(
+                f"{self._path}: {why}. If another voter is ready, stop this node, and move {self._path.name}* away"
+            )
+
+
+def open_file(path: str | Path) -> ReplicaFile:
+    return ReplicaFile(Path(path).resolve())
 
 
 def _prepare(database: Connection) -> None:
@@ -236,6 +311,7 @@ def check_file(path: Path, cluster: bytes, floor: int) -> None:
 
 def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyValue], mark: Mark) -> None:
     """Copy a current replica for a new cluster, apply the old journal to it, and give it this mark. Raises `OSError`."""
+    create_private(target)
     try:
         with closing(_read_only(source)) as old, closing(sqlite3.connect(target)) as new:
             old.backup(new)

@@ -42,8 +42,7 @@ from .guarded import Guarded, commit_all
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
 from .port import Changes, Erasure, Fence, StateWrite, stale
 from .records import fence_in
-from .replica import Mark, Page
-from .sqlite import Database
+from .replica import Database, Mark, Page
 
 log = logging.getLogger("quorate.registry")
 
@@ -112,6 +111,7 @@ class VoterStates:
         self._groups = TxnGroups(self._store, self._clock, self._tasks.start)
         self._progress = Progress(0, False)  # of this node's replica
         self._problem = ""  # of the last attempt to keep it up
+        self.why_restart = ""  # that problem, if only a restart can cure it
         self._unchecked: bytes | None = b""  # the first key whose row has not been read since the start
         self._journal_bytes, self._measured_at = 0, -inf
         if database is not None:
@@ -273,6 +273,7 @@ class VoterStates:
                 if self._problem != str(error):
                     log.warning("%s has no current replica of the states: %s", self._node.name, error)
                 self._progress, self._problem = Progress(0, False), str(error)
+                self.why_restart = self._problem if isinstance(error, replica.Lost) else ""
             await sleep(self._clock, ROUND_S)
 
     async def _advance(self, database: Database, cluster: bytes) -> bool:

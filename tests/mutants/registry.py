@@ -167,8 +167,8 @@ MUTANTS = (
     Mutant(
         "a lower fence accepted by SQLite",
         "states/sqlite.py",
-        "fence BETWEEN :since AND :fence",
-        "fence >= :since",
+        "fence BETWEEN writes.since AND writes.fence",
+        "fence >= writes.since",
         first="states/test_stores.py::test_a_store_refuses_a_lower_fence[sqlite]",
     ),
     Mutant(

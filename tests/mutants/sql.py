@@ -55,7 +55,7 @@ MUTANTS = (
     ),
     Mutant(
         "a write-ahead log that another process may delete",
-        "sqlite_wal.py",
+        "sqlite_hold.py",
         "fcntl.F_RDLCK",
         "fcntl.F_UNLCK",
         "test_sqlite.py::test_the_store_survives_that_its_own_process_reads_the_file",

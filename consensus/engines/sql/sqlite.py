@@ -4,22 +4,20 @@ Signs are not synced: a loss of power ends all their holders.
 """
 
 import asyncio
-import os
 import sqlite3
-import threading
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-import psutil
-
+from quorate.consensus.errors import StoreStopped
 from quorate.consensus.store import SessionInfo
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
-from .sqlite_connection import SqliteConnection
-from .sqlite_locks import NodeLocks, life_of
+from .sqlite_connection import RESTART, SqliteConnection
+from .sqlite_locks import HAS_LOCKS, NodeLocks, life_of
+from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
 
 TABLES = (
     (
@@ -39,30 +37,28 @@ SIGN = f"INSERT INTO quorate_signs SELECT ?, ? {CURRENT} ON CONFLICT (session) D
 SET_SNAPSHOT = (
     "UPDATE quorate_head SET snapshot = ?, token = ?, size = ? WHERE snapshot < ? AND era = ? AND server = ?"
 )
-TRIM = "DELETE FROM {0} WHERE rowid IN (SELECT rowid FROM {0} WHERE n < ? ORDER BY n LIMIT ?)"
+IF_CURRENT = f"AND EXISTS (SELECT 1 {CURRENT})"
+TRIM = "DELETE FROM {0} WHERE rowid IN (SELECT rowid FROM {0} WHERE n < ? ORDER BY n LIMIT ?) " + IF_CURRENT
 TRIM_PARTS = 16
-REMOTE = (
-    *("nfs", "cifs", "smb", "afs", "afpfs", "webdav", "davfs", "ceph", "gluster", "lustre", "gpfs", "gfs2"),
-    *("ocfs2", "beegfs", "vboxsf", "sshfs", "s3fs", "gcsfuse", "blobfuse", "juicefs", "rclone"),
-)
-
-_CREATING = threading.Lock()  # closing the new file would release the locks that another thread has on it
 
 
 class SqliteLog:
     """A `LogDatabase`. The folder beside the file has a lock for each node."""
 
     engine = "sqlite"
-    proves_deaths = True  # by a file lock
+    proves_deaths = HAS_LOCKS
     detects_restores = False  # nothing shows that the file was overwritten with its backup
     notifies = False  # it only looks every 50 ms
 
     def __init__(self, path: str | Path) -> None:
         self._path = Path(path).expanduser().resolve()
         self.where = f"sqlite://{self._path}"
-        self._locks = NodeLocks(Path(f"{self._path}-nodes"))
-        self._log = SqliteConnection(self._path, synced=True, prepare=self._prepare, look=self._look)
-        self._signs = SqliteConnection(self._path, synced=False)
+        self._locks = NodeLocks(self._path)
+        self._log = SqliteConnection(
+            self._path, synced=True, leased=True, prepare=self._prepare, look=self._look
+        )
+        self._signs = SqliteConnection(self._path, synced=False, prepare=self._require_file)
+        self.cookie_exposure = ""
         self._founds = False
         self._changed: Callable[[], object] | None = None
         self._own = ""
@@ -86,6 +82,7 @@ class SqliteLog:
                     f"it has format {version}, but this version of quorate reads {FORMAT}: upgrade it",
                     lasting=True,
                 )
+            self.cookie_exposure = why_not_private(self._path)
             return Identity(cluster, cookie)
 
         self._founds = proposed is not None
@@ -94,6 +91,7 @@ class SqliteLog:
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         loop, self._own = asyncio.get_running_loop(), life_of(holder, creation)
         await self._log.run(lambda database: self._locks.hold(self._own))
+        warn_of_reloader(self._path)
         self._changed = lambda: loop.call_soon_threadsafe(changed)
 
     async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
@@ -117,6 +115,7 @@ class SqliteLog:
                 [session for session, life in lives.items() if self._locks.has_ended(life)],
             )
 
+        self._stop_if_lost()
         return await self._log.run(work)
 
     async def append(self, era: int, mark: int, batch: bytes) -> int | None:
@@ -124,6 +123,7 @@ class SqliteLog:
             done = database.execute(APPEND, [mark, batch, era, str(self._log.inode)])
             return done.lastrowid if done.rowcount else None
 
+        self._stop_if_lost()
         return await self._log.run(work)
 
     async def sign(self, era: int, session: int, beat: int) -> bool:
@@ -149,15 +149,13 @@ class SqliteLog:
 
     async def trim(self, era: int, below: int, revision: int, living: Collection[int]) -> bool:
         def work(database: sqlite3.Connection) -> bool:
-            database.execute("BEGIN IMMEDIATE")
-            if not database.execute(f"SELECT 1 {CURRENT}", [era, str(self._log.inode)]).fetchall():
-                return False
+            current = era, str(self._log.inode)
             database.execute(
-                f"DELETE FROM quorate_signs WHERE session <= ? AND session NOT IN ({_numbers(living)})",
-                [revision],
+                f"DELETE FROM quorate_signs WHERE session <= ? AND session NOT IN ({_numbers(living)}) {IF_CURRENT}",
+                [revision, *current],
             )
             return any(
-                database.execute(TRIM.format(table), [below, limit]).rowcount == limit
+                database.execute(TRIM.format(table), [below, limit, *current]).rowcount == limit
                 for table, limit in (("quorate_log", TRIM_ROWS), ("quorate_snapshots", TRIM_PARTS))
             )
 
@@ -169,21 +167,28 @@ class SqliteLog:
         await self._log.close()
         self._locks.release()
 
+    def _stop_if_lost(self) -> None:
+        """End the node's session before its lease does. If the folder is gone too, no lock keeps a new cluster waiting."""
+        if self._log.lost:
+            raise StoreStopped(f"the store in {self.where} cannot be used: {self._log.lost}. {RESTART}")
+
     def _prepare(self) -> None:
-        if (kind := file_system_of(self._path)).removeprefix("fuse.").startswith(REMOTE):
-            raise DatabaseProblem(
-                f"it is on a network file system ({kind}), where SQLite's locks do not work. Use a local disk, or PostgreSQL "
-                "for several machines",
-                lasting=True,
-            )
-        if not self._founds and not self._path.exists():
+        if why := why_not_local(self._path):
+            raise DatabaseProblem(why, lasting=True)
+        if not self._founds:
+            self._require_file()
+
+    def _require_file(self) -> None:
+        if not self._path.exists():
             raise _no_store()
-        with _CREATING, suppress(FileExistsError):
-            os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o600))  # it will have the cookie
 
     def _found(self, database: sqlite3.Connection, identity: Identity) -> None:
         database.execute("BEGIN IMMEDIATE")
         if not database.execute(EXISTS).fetchall():
+            if self._locks.any_held():
+                raise DatabaseProblem(
+                    "its tables are gone, but nodes that have used them still run. Stop or restart those nodes"
+                )
             for table in TABLES:
                 database.execute(f"CREATE TABLE {table}")
             era, server = time.time_ns() // 1000, str(self._log.inode)
@@ -193,20 +198,14 @@ class SqliteLog:
             database.execute(APPEND, [0, b"", era, server])
 
     def _look(self, database: sqlite3.Connection) -> None:
-        """Report new rows, and the death of the node before this one. In that ring, each death is seen."""
+        """Report new rows, lost files, and the death of the node before this one. In that ring, each death is seen."""
         lives, changed = self._lives, self._changed
         died = self._own in lives and self._locks.has_ended(lives[lives.index(self._own) - 1])
-        if changed is not None and (died or database.execute(LAST).fetchall()[0][0] != self._last):
+        if changed is not None and (
+            died or self._log.lost or database.execute(LAST).fetchall()[0][0] != self._last
+        ):
             with suppress(RuntimeError):  # the loop was closed
                 changed()
-
-
-def file_system_of(path: Path) -> str:
-    """Such as "ext4"; empty if that is not known."""
-    with suppress(OSError):
-        mounted = {one.mountpoint: one.fstype for one in psutil.disk_partitions(all=True)}
-        return next((mounted[one] for one in map(str, (path, *path.parents)) if one in mounted), "")
-    return ""
 
 
 async def _changes(connection: SqliteConnection, statement: str, *values: int) -> bool:

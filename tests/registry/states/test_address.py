@@ -16,7 +16,7 @@ from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
 from quorate.registry import state_store
 from quorate.registry.states.redis import RedisStates
 from quorate.registry.states.redis_url import client_url
-from quorate.registry.states.sqlite import SCHEMA, SqliteFile, SqliteStates
+from quorate.registry.states.sqlite import SqliteStates
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -62,6 +62,9 @@ def here(tmp_path, monkeypatch):
         "sqlite://file://{here}/s.db",
         "sqlite://file://localhost{here}/s%2Edb",
         "sqlite://file:s.db",
+        "sqlite://s%2Edb",
+        "sqlite://s.db  # why here? See docs/stores.md",
+        "sqlite://s.db?mode=rwc #local",
     ],
 )
 def test_both_stores_find_the_file_that_was_meant(url, here):
@@ -86,6 +89,24 @@ def test_three_slashes_are_explained_if_the_file_cannot_be_in_the_root(reader, m
         reader("sqlite:///s.db")
 
 
+@pytest.mark.parametrize("reader", [database_at, state_store])
+@pytest.mark.parametrize(("url", "warns"), [("sqlite:///s.db", True), ("sqlite:////s.db", False)])
+def test_three_slashes_are_explained_to_root_too(reader, url, warns, monkeypatch, caplog):
+    monkeypatch.setattr(os, "access", lambda path, mode: True)
+    assert reader(url).where == "sqlite:///s.db"
+    assert ("write sqlite://s.db" in caplog.text) == warns
+
+
+@pytest.mark.parametrize("reader", [database_at, state_store])
+@pytest.mark.parametrize(
+    ("written", "meant"), [("a%20b.db", "a b.db"), ("s.db # local", "s.db"), ("a%20b/s.db", "a b/s.db")]
+)
+def test_a_file_or_folder_with_the_name_as_it_is_written_comes_first(reader, written, meant, here):
+    assert reader(f"sqlite://{written}").where == f"sqlite://{here.resolve()}/{meant}"
+    Path(written).parent.mkdir() if "/" in written else Path(written).touch()
+    assert reader(f"sqlite://{written}").where == f"sqlite://{here.resolve()}/{written}"
+
+
 @pytest.mark.parametrize("name", ["s.db\r", " s.db", "s.db ", "~/s.db", "s.db?mode=rwc", "s.db?mode=ro"])
 def test_a_file_with_the_odd_name_of_the_release_keeps_its_states(name, here, caplog):
     Path(name).parent.mkdir(exist_ok=True)
@@ -102,12 +123,9 @@ def test_a_plain_name_gives_no_warning_and_states_may_still_be_in_memory(here, c
 
 
 @pytest.mark.parametrize("pragma", ["fullfsync", "checkpoint_fullfsync"])
-@pytest.mark.parametrize(
-    "file", [lambda path: SqliteFile(path, SCHEMA), lambda path: SqliteConnection(path, synced=True)]
-)
-def test_sqlite_is_asked_for_the_full_sync_of_macos(file, pragma, tmp_path):
+def test_sqlite_is_asked_for_the_full_sync_of_macos(pragma, tmp_path):
     async def main():
-        database = file(tmp_path / "s.db")
+        database = SqliteConnection(tmp_path / "s.db", synced=True)
         try:
             return await database.run(lambda connection: connection.execute(f"PRAGMA {pragma}").fetchall())
         finally:

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.consensus import KeyValue
 from quorate.registry.states import journal, replica
-from quorate.registry.states.sqlite import Damaged
+from quorate.registry.states.replica import Damaged
 from tests.support import run
 
 CLUSTER = b"cluster"
