@@ -15,18 +15,16 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from redis.asyncio import BlockingConnectionPool, Redis
 from redis.exceptions import ResponseError
 
 from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
-from .redis_url import client_url
+from .redis_clients import RedisClients
 
 log = logging.getLogger("quorate.registry")
 
-CONNECTIONS = 10  # of one node, at most
 PAGE = 1000  # parts or keys in one request
 DONE, STALE, LOST = 1, 0, -1
 
@@ -93,27 +91,28 @@ class RedisStates(CheckedStore):
     name = "redis"
 
     def __init__(self, url: str) -> None:
-        self._pool = _pool_at(client_url(url, lambda one: _pool_at(one).make_connection()))
-        self._redis: Any = Redis(connection_pool=self._pool)
-        self._read = self._redis.register_script(READ)
-        self._list = self._redis.register_script(LIST)
-        self._write = self._redis.register_script(WRITE)
-        self._delete = self._redis.register_script(DELETE)
-        self._list_hash = self._redis.register_script(LIST_HASH)
-        self._forget_lost = self._redis.register_script(FORGET_LOST)
+        self._clients = RedisClients(url)
+        self.where = self._clients.where
+        script = self._clients.first.register_script
+        self._read = script(READ)
+        self._list = script(LIST)
+        self._write = script(WRITE)
+        self._delete = script(DELETE)
+        self._list_hash = script(LIST_HASH)
+        self._forget_lost = script(FORGET_LOST)
         self._knows_policy = False
 
     async def fence(self, owner: bytes) -> Fence | None:
-        async with self._server():
-            return _fence_in(await self._redis.get(_keys(owner)[0]))
+        async with self._server() as client:
+            return _fence_in(await client.get(_keys(owner)[0]))
 
     async def fences(self) -> dict[bytes, Fence]:
-        async with self._server():
-            owners = [owner async for owner, _ in self._scan("fence")]
+        async with self._server() as client:
+            owners = [owner async for owner, _ in self._scan(client, "fence")]
             found: dict[bytes, Fence] = {}
             for start in range(0, len(owners), PAGE):
                 some = owners[start : start + PAGE]
-                fences = map(_fence_in, await self._redis.mget([_keys(owner)[0] for owner in some]))
+                fences = map(_fence_in, await client.mget([_keys(owner)[0] for owner in some]))
                 found.update((owner, fence) for owner, fence in zip(some, fences, strict=True) if fence)
             return found
 
@@ -121,9 +120,9 @@ class RedisStates(CheckedStore):
         parts: dict[bytes, bytes] = {}
         texts: set[bytes] = set()
         cursor = b"0"
-        async with self._server():
+        async with self._server() as client:
             while not texts or cursor != b"0":
-                if (page := await self._read(_keys(owner, key), [cursor])) == LOST:
+                if (page := await self._read(_keys(owner, key), [cursor], client)) == LOST:
                     raise _lost()
                 text, count, (cursor, flat) = page
                 texts.add(text)
@@ -135,8 +134,8 @@ class RedisStates(CheckedStore):
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
         head, cursor = _keys(owner)[2], b"0"
         while True:
-            async with self._server():
-                if (page := await self._list(_keys(owner), [cursor])) == LOST:
+            async with self._server() as client:
+                if (page := await self._list(_keys(owner), [cursor], client)) == LOST:
                     raise _lost()
             cursor, names = page[0], page[1].decode().split()
             yield [bytes.fromhex(name[len(head) :]) for name in names if name.startswith(head)]
@@ -145,70 +144,64 @@ class RedisStates(CheckedStore):
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         lowest = since.text() if must_exist(changes, since) else ""
-        async with self._server():
+        async with self._server() as client:
             outcome = await self._write(
-                _keys(owner, key), [fence.text(), lowest, *_arguments({key: changes} if changes else {})]
+                _keys(owner, key),
+                [fence.text(), lowest, *_arguments({key: changes} if changes else {})],
+                client,
             )
         if outcome != DONE:
             raise _lost() if outcome == LOST else stale(self, fence)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         """After an error of a script, also that the server lacks it, `write` deals with the cause."""
-        pipeline = self._redis.pipeline(transaction=False)
-        for owner, fence, since, states in writes:
-            keys = _keys(owner, *states)
-            pipeline.evalsha(
-                self._write.sha, len(keys), *keys, fence.text(), since.text(), *_arguments(states)
-            )
-        async with self._server():
+        async with self._server() as client:
+            pipeline = client.pipeline(transaction=False)
+            for owner, fence, since, states in writes:
+                keys = _keys(owner, *states)
+                pipeline.evalsha(
+                    self._write.sha, len(keys), *keys, fence.text(), since.text(), *_arguments(states)
+                )
             return [outcome == DONE for outcome in await pipeline.execute(raise_on_error=False)]
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
-        async with self._server():
-            if await self._delete(_keys(owner), [fence.text()]) != DONE:
+        async with self._server() as client:
+            if await self._delete(_keys(owner), [fence.text()], client) != DONE:
                 raise stale(self, fence)
 
     async def accept_losses(self) -> None:
-        async with self._server():
-            async for owner, key in self._scan("parts:*"):
-                await self._list_hash(_keys(owner, bytes.fromhex(key)))
-            async for owner, _ in self._scan("fence"):
-                await self._forget_lost(_keys(owner))
+        async with self._server() as client:
+            async for owner, key in self._scan(client, "parts:*"):
+                await self._list_hash(_keys(owner, bytes.fromhex(key)), [], client)
+            async for owner, _ in self._scan(client, "fence"):
+                await self._forget_lost(_keys(owner), [], client)
 
     async def close(self) -> None:
-        await self._pool.disconnect()
+        await self._clients.close()
 
-    async def _scan(self, ending: str) -> AsyncIterator[tuple[bytes, str]]:
+    async def _scan(self, client: Any, ending: str) -> AsyncIterator[tuple[bytes, str]]:
         """For each key with this ending: its owner, and what follows its last colon."""
-        async for name in self._redis.scan_iter(match=f"quorate:{{*}}:{ending}", count=10 * PAGE):
+        async for name in client.scan_iter(match=f"quorate:{{*}}:{ending}", count=10 * PAGE):
             _, owner, *_, last = name.decode().split(":")
             yield bytes.fromhex(owner[1:-1]), last
 
     @asynccontextmanager
-    async def _server(self) -> AsyncIterator[None]:
-        """After a refusal, new connections are made, because the address may lead to a new primary by now."""
-        try:
+    async def _server(self) -> AsyncIterator[Any]:
+        async with self._clients.one() as client:
             if not self._knows_policy:
-                await self._warn_of_eviction()
-            yield
-        except ResponseError:
-            await self._pool.disconnect(inuse_connections=False)
-            raise
+                await self._warn_of_eviction(client)
+            yield client
 
-    async def _warn_of_eviction(self) -> None:
+    async def _warn_of_eviction(self, client: Any) -> None:
         policy = ""
         with suppress(ResponseError):  # the user may lack the permission
-            policy = (await self._redis.info("memory")).get("maxmemory_policy", "")
+            policy = (await client.info("memory")).get("maxmemory_policy", "")
         if policy.startswith("allkeys") and not self._knows_policy:
             log.warning(
                 "Redis has the maxmemory-policy %s, so it deletes stored states when it is full. Set noeviction",
                 policy,
             )
         self._knows_policy = True
-
-
-def _pool_at(url: str) -> Any:
-    return BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
 
 
 def _keys(owner: bytes, *keys: bytes) -> list[str]:
