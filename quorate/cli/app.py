@@ -287,6 +287,9 @@ def demo(
     json: Json = False,
 ) -> None:
     """Run three nodes on this machine, kill and partition them, and check the guarantees."""
+    from quorate.jepsen_like.real import require_posix
+
+    require_posix()
     from quorate.demo import demo as run_demo  # slow to import, and not needed by other commands
     from quorate.jepsen_like.real.stores import is_store
 

@@ -98,6 +98,9 @@ def ui(
             )
 
     async def show_demo(port: int) -> None:
+        from quorate.jepsen_like.real import require_posix
+
+        require_posix()
         from quorate.dashboard.playground import keep_busy, playground  # slow to import
 
         _say("Starting three nodes...")

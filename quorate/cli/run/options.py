@@ -97,6 +97,9 @@ def run(
 
     Exit codes: 0 valid, 1 invalid, 2 unknown, 254 the run could not begin, 130 Ctrl-C.
     """
+    from quorate.jepsen_like.real import require_posix
+
+    require_posix()
     from quorate.cli.imports import load_all
     from quorate.jepsen_like.real.spec import RealSpec
     from quorate.jepsen_like.simulation import Stream
