@@ -78,7 +78,7 @@ from quorate.registry import (
     StateStore,
 )
 from quorate.registry.states import replica
-from quorate.registry.states.sqlite import Database
+from quorate.registry.states.replica import Database
 from quorate.registry.states.voters import VoterStates
 
 from .cluster_store import (

@@ -25,6 +25,8 @@ from typing import Any
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
+from quorate.core.errors import ConfigError
+
 from .fork_guard import FORK_GUARD
 from .guarded_child import can_guard
 from .loop_monitor import RealLoopMonitor
@@ -289,7 +291,16 @@ class RealNetwork:
     ) -> Server:
         """Listen on every address that `host` resolves to. With port 0, each address may get a different port."""
         if tls is not None:
-            return TLSServer(await _bind(host, port), factory, tls)
+            bound = await _bind(host, port)
+            try:
+                return TLSServer(bound, factory, tls)
+            except NotImplementedError:
+                for one in bound:
+                    one.close()
+                raise ConfigError(
+                    "a node with TLS cannot listen on this event loop, which is the default on Windows. Run it with "
+                    "asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)"
+                ) from None
         server = await asyncio.get_running_loop().create_server(
             partial(_Newcomer, factory),
             host,

@@ -41,6 +41,8 @@ def health_of(
         return Health(live=False, ready=False, why=why)
     if singletons is not None and (why := singletons.why_restart()):
         return Health(live=False, ready=False, why=why)
+    if isinstance(states, VoterStates) and states.why_restart:
+        return Health(live=False, ready=False, why=states.why_restart)
     if store is None or store.status().role == "stopped":
         why = "the node is not open"
     elif not store.session.valid():

@@ -32,6 +32,8 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | Non
     """Raise `ConfigError` unless a node with these arguments can have a watchdog."""
     if setup.database is not None and setup.database.proves_deaths:
         return
+    if not can_be_watched():
+        raise ConfigError("a watchdog needs a POSIX system, and a Python interpreter in sys.executable")
     if setup.database is None and (not setup.shared or setup.engine not in REPLICATED):
         raise ConfigError(
             "a watchdog reports to the voters of a cluster, so it cannot be used with etcd, or with a store in memory"
@@ -46,8 +48,6 @@ def require_watchable(setup: StoreSetup, runtime: Runtime | None, tls: TLS | Non
         raise ConfigError(
             "a watchdog is another process, so it cannot use an ssl.SSLContext of this one: use tls=quorate.TLS(cert, key, ca)"
         )
-    if not can_be_watched():
-        raise ConfigError("a watchdog needs a POSIX system, and a Python interpreter in sys.executable")
 
 
 def watchdog_of(
