@@ -21,7 +21,7 @@ class Member:
     """A node with a session. `node` is its name, with its address. `creation` identifies its start.
 
     While it is `draining`, it gets no singletons, and gives away those that it has. While it is `cordoned`, it keeps them.
-    The other fields are the arguments of its `Node`.
+    `library` is its version of Quorate, or "" before 0.4.0. The other fields are the arguments of its `Node`.
     """
 
     node: str
@@ -33,6 +33,7 @@ class Member:
     zone: str = ""
     version: str = ""
     cordoned: bool = False
+    library: str = field(default="", compare=False)
 
 
 class Members:
@@ -81,6 +82,7 @@ class Members:
             labels.zone,
             labels.version,
             record.cordoned,
+            record.library,
         )
 
 

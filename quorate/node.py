@@ -77,6 +77,7 @@ from quorate.registry import (
     Singletons,
     StateStore,
 )
+from quorate.registry.records.eras import SeenEras
 from quorate.registry.states import replica
 from quorate.registry.states.replica import Database
 from quorate.registry.states.voters import VoterStates
@@ -105,6 +106,7 @@ from .pools.runner import RUNNER_NODE
 from .pools.service import STATUS_S, Pools
 from .presets import Preset
 from .rejoining import SecondCluster, heal
+from .release import VERSION
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
 from .watchdog.keeper import WatchdogKeeper, watchdog_of
@@ -438,12 +440,13 @@ class Node(ProcessNode):
             raise
 
     async def ready(self, *, timeout_s: float = 60.0) -> None:
-        """Wait until names and singletons are available: the store responds, and the session is open.
+        """Wait until names and singletons are available: the session is open, and the store lists this node as a member.
 
         Raises `NoQuorum` after `timeout_s` seconds; its message says what is missing. Raises `CookieMismatch` or
         `TLSMismatch` as soon as that is the problem with all other nodes in `voters` and `cluster`. If the node fails
         meanwhile, raises the error that `failed` returns. Raises `DatabaseProblem`, a `StoreError`, as soon as waiting
-        for a database cannot help, as with a wrong password.
+        for a database cannot help, as with a wrong password. Raises `NameInUse` if a running node has this name, and
+        `ConfigError` if the running nodes have another preset or other `states`. That takes a few lifetimes of a session.
 
         With a database in `states`, it then waits up to a second for its first reply, which `health` needs.
         """
@@ -454,6 +457,9 @@ class Node(ProcessNode):
                     await asyncio.wait([self._move])
                     if self._failed is not None:
                         raise self._failed
+                while self._singletons is not None and not await self._singletons.is_known():
+                    if (error := self._why_never_ready()) is not None:
+                        raise error
         except TimeoutError:
             raise NoQuorum(
                 f"{self.name} is not ready after {timeout_s:g} s: {self._why_not_ready()}"
@@ -469,9 +475,12 @@ class Node(ProcessNode):
     def health(self) -> Health:
         """Say whether the node works, for the checks of a process manager or load balancer."""
         singletons = self._singletons if self._started else None
-        return health_of(
+        health = health_of(
             self._failed, self._store, singletons, self._states, self._settings.timing, self._why_not_ready
         )
+        if health.ready and singletons is not None and (why := singletons.why_not_listed()):
+            return replace(health, ready=False, why=why)
+        return health
 
     def vitals(self) -> Vitals:
         """Return the delay of the event loop, the speed and size of the log, and more. Cheap enough for every scrape."""
@@ -496,6 +505,8 @@ class Node(ProcessNode):
         }
 
     def _why_not_ready(self, *, briefly: bool = False) -> str:
+        if self._singletons and self.store.session.valid() and (why := self._singletons.why_not_listed()):
+            return why
         links = None if briefly else self._layer
         problems = {} if links is None else links.problems()
         why = what_is_missing(self.name, self.store, self.nodes(), self._settings.contacts, problems)
@@ -547,7 +558,7 @@ class Node(ProcessNode):
         """Wait until this node has failed, and return the error. The caller should then close the node.
 
         A node fails if its disk fails or does not respond for 30 s, or if an application that it requires stops
-        (`ApplicationFailed`). It also fails if its cluster was founded by mistake: see `yielded`.
+        (`ApplicationFailed`). It also fails if its cluster refuses it (see `ready`), or was founded by mistake (see `yielded`).
         """
         await self._part(self._failure).wait()
         assert self._failed is not None
@@ -675,6 +686,10 @@ class Node(ProcessNode):
         settings, clock = self._settings, self.runtime.clock
         replicas = store.replicas if isinstance(store, MemberStore) else tuple
         self._topology.start(links, Members(store, self.kernel.codec), replicas)
+        self._seen_eras = SeenEras(store)
+        if isinstance(store, SqlStore):
+            links.set_eras(self._seen_eras)
+            store.session.subscribe(lambda session, opened: links.set_eras(self._seen_eras))
         store.subscribe_failure(self._has_failed)
         if isinstance(store, StoreClient) and not isinstance(store, SqlStore):
             self._second_cluster = SecondCluster(self.name, store, self._data_dir)
@@ -704,6 +719,8 @@ class Node(ProcessNode):
             listed=listed,
             declares=RUNNER not in settings.labels.roles,
             states=self._states,
+            library=VERSION,
+            refused=self._has_failed,
             # Singletons may need the applications, and states that are parked under old names.
             draining=bool(self._to_start) or (self._data_dir is not None and self._data_dir.moving),
         )

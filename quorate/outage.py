@@ -12,7 +12,7 @@ from typing import Protocol, runtime_checkable
 from quorate.consensus import MemberStore, RaftStore, Session, Store
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.core import Clock, CookieMismatch, LinkError, Timer, TLSMismatch, timeout
+from quorate.core import Clock, CookieMismatch, LinkError, NameInUse, Timer, TLSMismatch, timeout
 
 log = logging.getLogger("quorate.node")
 
@@ -78,9 +78,9 @@ def _advice(store: Store) -> str:
 
 
 def credentials_refused(contacts: Sequence[str], problems: Mapping[str, LinkError]) -> LinkError | None:
-    """Return the error if all nodes through which a node finds its cluster have another cookie, or TLS fails. Waiting does not help."""
+    """Return the error if all contacts of a node refuse its cookie, its TLS or its name. Waiting does not help."""
     found = [problems.get(name.rpartition("@")[2]) for name in contacts]
-    refused = [problem for problem in found if isinstance(problem, CookieMismatch | TLSMismatch)]
+    refused = [problem for problem in found if isinstance(problem, CookieMismatch | TLSMismatch | NameInUse)]
     return refused[0] if refused and len(refused) == len(found) else None
 
 

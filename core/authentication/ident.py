@@ -31,6 +31,7 @@ class Ident:
     while it needs them, and they do not dial it again. The `description` is for the peer's `LinkPolicy`.
     A dialer `claims` a peer of another cluster if its own cluster has a replica of the store under that peer's name.
     `left` is the id of a cluster that the sender has given up for its present one.
+    With the store in a database, `eras` are those in which the sender has run. A node on a copy of it has none of them.
     """
 
     name: str
@@ -49,6 +50,7 @@ class Ident:
     description: bytes = b""
     claims: bool = False
     left: bytes = b""
+    eras: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Return the message as bytes."""
@@ -70,6 +72,7 @@ class Ident:
                 "description": self.description,
                 **({"claims": True} if self.claims else {}),
                 **({"left": self.left} if self.left else {}),
+                **({"eras": list(self.eras)} if self.eras else {}),
             }
         )
 
@@ -96,6 +99,7 @@ class Ident:
             description=found if isinstance(found := value.get("description"), bytes) else b"",
             claims=value.get("claims") is True,
             left=found if isinstance(found := value.get("left"), bytes) else b"",
+            eras=_eras(value),
         )
 
 
@@ -118,6 +122,13 @@ def _bytes(value: dict[Any, Any], key: str, size: int) -> bytes:
     if not isinstance(found, bytes) or len(found) not in (0, size):
         raise DecodeError(f"{key!r} must be {size} bytes, or none")
     return found
+
+
+def _eras(value: dict[Any, Any]) -> tuple[int, ...]:
+    found = value.get("eras", [])
+    if not isinstance(found, list) or any(type(era) is not int for era in found):
+        raise DecodeError("'eras' must be a list of integers")
+    return tuple(found)
 
 
 def _features(value: dict[Any, Any]) -> frozenset[str]:

@@ -10,7 +10,8 @@ connection, and neither reports a link that it then takes back:
 * A dial carries a number, and the token of the last link that its sender has lost. So the node that is dialled knows
   whether the dial is newer than the link it holds. If it is, that link is dead at the other end.
 * A later start of the peer (a higher creation) replaces an earlier one immediately. Any other process with the same
-  name has to wait until the linked one is shown to be dead. If that one is alive, the name is in use.
+  name has to wait until the linked one is shown to be dead. If that one is alive, the name is in use. So does a later
+  start that dials on demand: it has no data directory whose lock would show that the earlier one has ended.
 """
 
 from dataclasses import dataclass
@@ -50,7 +51,7 @@ def judge_inbound(me: str, ident: Ident, current: Attempt | None) -> Inbound | R
         return Inbound.ACCEPT
     if ident.run == current.run:
         return Inbound.REPLACE if _supersedes(me, ident, current) else Refusal.DUPLICATE
-    if ident.creation > current.creation:
+    if ident.creation > current.creation and not (ident.on_demand and current.up):
         return Inbound.REPLACE
     return Inbound.PROBE if current.up else Refusal.DUPLICATE
 

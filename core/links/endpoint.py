@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from quorate.core.authentication.cookie import Keys
@@ -29,6 +30,7 @@ class Endpoint:
     config: LinkConfig
     features: frozenset[str] = frozenset()
     cluster: bytes = b""  # see `Ident`
+    eras: Callable[[], tuple[int, ...]] = tuple
     led: bool = False
     left: bytes = b""
     replicas: frozenset[str] = frozenset()  # the nodes that keep the store of that cluster
@@ -66,6 +68,7 @@ class Endpoint:
             attempt=attempt,
             lost=lost,
             cluster=self.cluster,
+            eras=self.eras(),
             led=self.led,
             left=self.left,
             temporary=self.temporary,
@@ -73,8 +76,10 @@ class Endpoint:
             description=self.description,
         )
 
-    def belongs_elsewhere(self, cluster: bytes) -> bool:
-        """Whether a peer with this cluster id and this node belong to different clusters."""
+    def belongs_elsewhere(self, cluster: bytes, eras: tuple[int, ...] = ()) -> bool:
+        """Whether a peer with this cluster id and these eras, and this node, belong to different clusters."""
+        if eras and (own := self.eras()) and set(own).isdisjoint(eras):
+            return True
         return bool(cluster and self.cluster and cluster != self.cluster)
 
     def dial_context(self) -> ssl.SSLContext | None:

@@ -45,7 +45,7 @@ class Peer:
 
     `creation` identifies one start of that node. `link_number` identifies this link: it grows with each link that this
     node makes, to any peer. `features` are those that both nodes have. `address` comes from the peer's name. `cluster` is
-    the id of the peer's cluster, if it had one when the link was made. For `temporary` and `on_demand`, see `Ident`.
+    the id of the peer's cluster, if it had one when the link was made. For the rest, see `Ident`.
     """
 
     name: str
@@ -56,6 +56,7 @@ class Peer:
     cluster: bytes = b""
     temporary: bool = False
     on_demand: bool = False
+    eras: tuple[int, ...] = ()
 
 
 Handler = Callable[[Peer, bytes], object]  # receives the frames of one channel

@@ -376,8 +376,17 @@ class Links:
     def join(self, cluster: bytes) -> None:
         """This node now belongs to the cluster with this id. Close and refuse links with nodes of other clusters."""
         self._endpoint.cluster = cluster
+        self._evict_strangers()
+
+    def set_eras(self, eras: Callable[[], tuple[int, ...]]) -> None:
+        """Close and refuse links with nodes that have run in none of these eras (see `Ident`)."""
+        self._endpoint.eras = eras
+        if len(eras()) == 1:  # later links were judged in their handshakes
+            self._evict_strangers()
+
+    def _evict_strangers(self) -> None:
         for link in self._peers.links():
-            if self._endpoint.belongs_elsewhere(link.peer.cluster):
+            if self._endpoint.belongs_elsewhere(link.peer.cluster, link.peer.eras):
                 self.evict(link.peer.name, f"{link.peer.name} belongs to another cluster")
 
     def set_replicas(self, names: Iterable[str]) -> None:
@@ -409,7 +418,7 @@ class Links:
     def refusal(self, ident: Ident) -> Refusal | None:
         if self._stopping:
             return Refusal.DRAINING
-        if self._endpoint.belongs_elsewhere(ident.cluster):
+        if self._endpoint.belongs_elsewhere(ident.cluster, ident.eras):
             self._notify("on_other_cluster", self.on_other_cluster, ident)
             return Refusal.OTHER_CLUSTER
         if ident.name in self._unwanted:
@@ -429,6 +438,7 @@ class Links:
             cluster=ident.cluster,
             temporary=ident.temporary,
             on_demand=ident.on_demand,
+            eras=ident.eras,
         )
         link = Link(peer, ident, (control, signals), self, self._listener.handlers, endpoint)
         self._peers.mark_up(entry, link)

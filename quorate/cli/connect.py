@@ -23,7 +23,8 @@ DEFAULT_NODE = "127.0.0.1:9100"
 DEFAULT_NAME = f"node@{DEFAULT_NODE}"
 DRAIN_S = 30.0
 _HOPS = 4  # nodes to ask, in case the process moves meanwhile
-_OF_ONE_NODE = ("health", "processes", "drain", "cordon", "accept_states")  # the store cannot answer these
+# The store cannot answer these.
+_OF_ONE_NODE = ("health", "processes", "drain", "cordon", "hidden_states", "accept_states")
 
 
 def ask(

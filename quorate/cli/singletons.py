@@ -4,6 +4,8 @@ from typing import Annotated
 
 import typer
 
+from quorate.core import RemoteError
+
 from . import connect, output
 from .failures import CommandFailed
 from .options import ACCESS, Access, At, Json, split, tags_of
@@ -129,11 +131,33 @@ def accept_states(
     json: Json = False,
 ) -> None:
     """Take a node's state store over for its cluster, and go on with whatever states it has."""
-    question = "Lock any other cluster out of the state store, and treat states that it lacks as empty?"
+    hidden, lacks = _hidden_states(at, access)
+    question = (
+        f"{lacks}. Lock any other cluster out of the state store, and treat states that it lacks as empty?"
+    )
     if not yes and not output.confirms(question):
         raise CommandFailed("nothing was changed")
     node = connect.ask(at, "accept_states", access=access, timeout_s=ACCEPT_S)
-    _say(json, {"node": node, "accepted": True}, f"the cluster now uses the state store of {node} as it is")
+    _say(
+        json,
+        {"node": node, "accepted": True, "hidden": hidden},
+        f"the cluster now uses the state store of {node} as it is. {lacks}",
+    )
+
+
+def _hidden_states(at: At, access: Access) -> tuple[object, str]:
+    """What the node's state store lacks, for JSON and as a sentence."""
+    try:
+        hidden = connect.ask(at, "hidden_states", access=access, timeout_s=ACCEPT_S)
+    except RemoteError as error:  # as from an earlier release
+        return None, f"The node cannot count the states that this hides ({error})"
+    assert isinstance(hidden, dict)
+    parts = {
+        "states": "{:,} state(s) that the coordination store has",
+        "owners": "all states of {:,} singleton(s) or partition(s) that the state store lacks",
+    }
+    what = ", and ".join(text.format(hidden[key]) for key, text in parts.items() if hidden[key])
+    return hidden, f"This hides {what}" if what else "The state store lacks no singleton or partition"
 
 
 def cordon(at: At = None, access: Access = ACCESS, json: Json = False) -> None:

@@ -95,13 +95,14 @@ def member(found: Member, leader: str | None) -> dict[str, Any]:
 def labels(found: Member | None) -> dict[str, Any]:
     """Describe what a node says about itself. One without a session says nothing."""
     if found is None:
-        return {"roles": [], "zone": "", "version": "", "tags": {}, "cordoned": False}
+        return {"roles": [], "zone": "", "version": "", "tags": {}, "cordoned": False, "library": ""}
     return {
         "roles": sorted(found.roles),
         "zone": found.zone,
         "version": found.version,
         "tags": dict(found.tags),
         "cordoned": found.cordoned,
+        "library": found.library,
     }
 
 

@@ -55,6 +55,7 @@ class Operations:
         node.admin.add("ensure", self._ensure)
         node.admin.add("move", self._move)
         node.admin.add("change_singleton", self._change_singleton)
+        node.admin.add("hidden_states", self._hidden_states)
         node.admin.add("accept_states", self._accept_states)
         node.admin.add("cordon", self._cordon)
         node.admin.add("drain", self._drain)
@@ -208,6 +209,9 @@ class Operations:
         action, name = args
         await self._parts.singletons.change(action, await name_meant(name, self._is_singleton))
         return None
+
+    async def _hidden_states(self, _: Any) -> object:
+        return (await self._parts.singletons.hidden_states())._asdict()
 
     async def _accept_states(self, _: Any) -> object:
         await self._parts.singletons.accept_state_store()

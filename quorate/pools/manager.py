@@ -2,6 +2,9 @@
 
 Its checkpoint has the pool's group and the records of the runners. It learns of runners from their keys (`runner.py`), and has one
 call outstanding at each, which the runner answers when its slots change. So an idle pool causes no traffic.
+
+The checkpoint also has the id of the cluster and the era of its database. If this node has not run in those, the store may be a
+copy, and the runners those of the original. The manager then takes a new group. Runners without a session exit by themselves.
 """
 
 import asyncio
@@ -14,6 +17,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from quorate.consensus import Event, KeyValue, StoreError
+from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.core import (
     Backoff,
     DecodeError,
@@ -28,7 +32,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.registry import Singleton, decode_member
-from quorate.registry.records.keys import MEMBERS, RUNNERS
+from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
 
 from .declaration import Declaration, manager_name
 from .launcher import LOGGER, PATIENCE_S, Launcher
@@ -84,6 +88,16 @@ class Manager(Singleton[Any]):
         node, pool = self.node, self._quorate_pool
         self._send_away()
         token = node.runtime.entropy.token
+        eras: tuple[int, ...] = node._seen_eras() or (0,)
+        self._origin = [node.store.cluster_id if isinstance(node.store, StoreClient) else b"", eras[-1]]
+        if state is not None and not self._is_own(state, eras):
+            if state[2]:
+                current_log(LOGGER).warning(
+                    "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone. "
+                    "Unless another cluster uses them, they exit by themselves",
+                    *(pool.name, state[1]),
+                )
+            state = None
         self._is_new = state is None
         saved: Sequence[Any] = state or [FORMAT, f"{pool.name}-{token(4).hex()}", []]
         self._group: str = saved[1]
@@ -98,6 +112,13 @@ class Manager(Singleton[Any]):
         self._timer: Timer | None = None
         self._due = math.inf
         self.process.monitor_nodes(True)
+
+    def _is_own(self, state: Sequence[Any], eras: Sequence[int]) -> bool:
+        if len(state) > 3:
+            return bool(state[3] == self._origin[0] and state[4] in eras)
+        # An earlier release has written it. The revisions of an era begin at its number.
+        item = self.node.store.peek(CHECKPOINTS + encode_name(manager_name(self._quorate_pool.name))).value
+        return item is None or bool(item.mod_revision >= eras[0])
 
     # -- callers -------------------------------------------------------------------------------------------
 
@@ -268,7 +289,7 @@ class Manager(Singleton[Any]):
     async def _save(self, records: Sequence[Record]) -> None:
         while True:
             try:
-                await self.checkpoint([FORMAT, self._group, [list(one) for one in records]])
+                await self.checkpoint([FORMAT, self._group, [list(one) for one in records], *self._origin])
             except StoreError:
                 await sleep(self._clock, RETRY_S)
             else:

@@ -3,6 +3,22 @@
 from quorate.consensus import Store
 from quorate.consensus.engines.sql.store import SqlStore
 
+KEPT_ERAS = 32
+
+
+class SeenEras:
+    """The last eras in which a node has run. They are all of one database, because a copy begins with an era of its own."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._seen: tuple[int, ...] = ()
+
+    def __call__(self) -> tuple[int, ...]:
+        """The present one is last. Call this at least once in each session."""
+        if isinstance(self._store, SqlStore) and self._store.era not in (0, *self._seen):
+            self._seen = (*self._seen, self._store.era)[-KEPT_ERAS:]
+        return self._seen
+
 
 class Eras:
     """For a part that writes some records only once."""

@@ -89,6 +89,8 @@ class Member:
     says nothing.
 
     `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
+
+    `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
     """
 
     node: str
@@ -104,11 +106,17 @@ class Member:
     cordoned: bool = False
     stopping: bool = False
     states_version: int = 1
+    library: str = ""
+    has_states: bool = False
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
         return other is not None and self == replace(
-            other, nothing_before=self.nothing_before, since=self.since, labels=self.labels
+            other,
+            nothing_before=self.nothing_before,
+            since=self.since,
+            labels=self.labels,
+            has_states=self.has_states,
         )
 
     def suits(self, kind: str, where: Where = ANYWHERE) -> bool:
@@ -138,7 +146,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     labels = member.labels
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
-    later.append(member.states_version)
+    later += [member.states_version, member.library, member.has_states]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -181,5 +189,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 cordoned,
                 stopping,
                 more[8] if len(more) > 8 and type(more[8]) is int else 1,
+                more[9] if len(more) > 9 and type(more[9]) is str else "",
+                more[10:11] == [True],
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -1,13 +1,17 @@
 """Keeps this node's member record in the store up to date. This node is the authority over it."""
 
+import asyncio
 import logging
+from collections.abc import Callable
+from contextlib import suppress
 
-from quorate.consensus import Put, SessionLost, StoreError
-from quorate.core import sleep
+from quorate.consensus import Put, SessionLost, StoreError, unchanged
+from quorate.core import sleep, timeout
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
 
+from .admission import Admission
 from .host import Host
 
 log = logging.getLogger("quorate.registry")
@@ -19,7 +23,17 @@ CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member 
 class MemberRecord:
     """Call `changed` after changing an attribute. A node that is not `listed` has no record."""
 
-    def __init__(self, host: Host, weight: float, labels: Labels, *, listed: bool, draining: bool) -> None:
+    def __init__(
+        self,
+        host: Host,
+        weight: float,
+        labels: Labels,
+        *,
+        listed: bool,
+        draining: bool,
+        library: str,
+        refused: Callable[[Exception], None],
+    ) -> None:
         self.draining = draining
         self.drained = False  # until the node restarts
         self.cordoned = False
@@ -27,6 +41,10 @@ class MemberRecord:
         self._host = host
         site = self._site = host.site
         self._identities = Identities(site.node, site.store, site.directory, site.task, self.changed)
+        self._admission = Admission(site, self.changed, refused, hosts=weight > 0)
+        self._key = member_key(site.node.name)
+        self._library = library
+        self._progress = asyncio.Event()
         self._weight = weight
         self._labels = labels
         self._listed = listed
@@ -45,6 +63,32 @@ class MemberRecord:
         """The session is lost while singletons run here."""
         self._clears_up_until = self._site.now() + CLEAR_UP_S
 
+    def why_not_listed(self) -> str:
+        """Why the cluster does not count on this node, or ""."""
+        if not self._listed:
+            return ""
+        return self._admission.why_not or (
+            "" if self._is_stored() else "the node is not listed as a member yet"
+        )
+
+    async def is_known(self) -> bool:
+        """Whether the store has this node's present record. If not, this waits a moment for it."""
+        if not self._is_known():
+            self.write()
+            self._progress.clear()
+            with suppress(TimeoutError):
+                async with timeout(self._site.clock, RETRY_S):
+                    await self._progress.wait()
+        return self._is_known()
+
+    def _is_known(self) -> bool:
+        admitted = self._admission.passed and not self._admission.is_refused
+        return not self._listed or (admitted and self._is_stored() and not self._unwritten())
+
+    def _is_stored(self) -> bool:
+        item = self._site.store.peek(self._key).value
+        return item is not None and item.session == self._site.store.session.id
+
     def _member(self) -> Member:
         node = self._site.node
         return Member(
@@ -52,7 +96,7 @@ class MemberRecord:
             node.creation,
             self._site.transport.pid,
             self._weight,
-            self.draining or self.drained,
+            self.draining or self.drained or self._admission.is_refused,
             self._identities.offered(self._site.kinds()) | self._site.renames.adopted(),
             nothing_before=self._nothing_before,
             labels=self._labels,
@@ -60,6 +104,8 @@ class MemberRecord:
             cordoned=self.cordoned,
             stopping=self.drained,
             states_version=buckets.VERSION,
+            library=self._library,
+            has_states=self._admission.has_states(),
         )
 
     def write(self) -> None:
@@ -73,7 +119,11 @@ class MemberRecord:
                 and self._host.keeper.has_nothing_from_before(session)
             )
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
-        if session and self._listed and not self._clears_up() and not self._writing and self._unwritten():
+        if not session or not self._listed:
+            return
+        self._admission.look(self._site.kinds())
+        self._progress.set()
+        if not self._clears_up() and not self._writing and self._unwritten():
             self._writing = True
             self._site.transport.task(self._put_member())
 
@@ -89,18 +139,27 @@ class MemberRecord:
         return False
 
     def _unwritten(self) -> tuple[int, Member] | None:
-        """The present session and record, unless the store has them or there is no session."""
+        """The present session and record, unless the store has them, or they cannot be written now."""
         session, member = self._site.store.session.id, self._member()
-        return (session, member) if session and self._written != (session, member) else None
+        if not session or (self._written == (session, member) and self._is_stored()):
+            return None
+        return (session, member) if self._admission.allows_record() else None
 
     async def _put_member(self) -> None:
         try:
             while unwritten := self._unwritten():
                 session, member = unwritten
-                put = Put(member_key(member.node), encode_member(self._site.codec, member), session)
+                put = Put(self._key, encode_member(self._site.codec, member), session)
+                last = self._site.store.peek(self._key).value
+                guard = unchanged(self._key, last.mod_revision if last else 0)
+                self._admission.sessions.add(session)
+                self._written = None
                 try:
-                    await self._site.store.txn([], [put], urgent=True)
-                    self._written = unwritten
+                    if (await self._site.store.txn([guard], [put], urgent=True)).succeeded:
+                        self._written = unwritten
+                        self.changed()
+                    else:
+                        await sleep(self._site.clock, RETRY_S)
                 except SessionLost:
                     continue
                 except StoreError as error:

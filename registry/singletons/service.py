@@ -2,7 +2,7 @@
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from heapq import nsmallest
@@ -50,6 +50,7 @@ from quorate.registry.records.singleton_records import SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
 from quorate.registry.shards.site import HostConfig
 from quorate.registry.states.port import StateStore
+from quorate.registry.states.sweeper import Hidden
 from quorate.registry.survey import Survey
 
 from .drain import drain, give_up
@@ -89,8 +90,18 @@ class Singletons:
         config: HostConfig | None = None,
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
+        library: str = "",
+        refused: Callable[[Exception], None] = lambda error: None,
     ) -> None:
-        offer = partial(MemberRecord, weight=weight, labels=labels, listed=listed, draining=draining)
+        offer = partial(
+            MemberRecord,
+            weight=weight,
+            labels=labels,
+            listed=listed,
+            draining=draining,
+            library=library,
+            refused=refused,
+        )
         parts = self._parts = Parts(
             node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s
         )
@@ -224,6 +235,10 @@ class Singletons:
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )
 
+    async def hidden_states(self) -> Hidden:
+        """Count what would be empty after `accept_state_store`, because this node's state store lacks it. Changes nothing."""
+        return await self._parts.sweeper.hidden_states()
+
     async def accept_state_store(self) -> None:
         """Let `Durable` classes go on with whatever the state store of this node has, because their states were moved or lost."""
         await self._parts.sweeper.accept_state_store()
@@ -339,6 +354,14 @@ class Singletons:
     def members(self) -> list[Member]:
         """The nodes with a live session, as this node last knew."""
         return sorted(self._directory.members.values(), key=lambda member: member.node)
+
+    async def is_known(self) -> bool:
+        """Whether the store lists this node as it is now. If not, this waits a moment for that. See `Node.ready`."""
+        return await self._record.is_known()
+
+    def why_not_listed(self) -> str:
+        """Why the cluster does not count on this node, or "". See `Node.health`."""
+        return self._record.why_not_listed()
 
     async def states_probed(self) -> None:
         """Wait briefly until `why_no_states` has a first result. See `Node.ready`."""

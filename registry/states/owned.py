@@ -52,6 +52,7 @@ from .coordination import REMINDERS, CoordinationStates
 from .key_index import KeyIndex, indexed_keys
 from .port import Changes, Erasure, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
+from .setting import Place, StatesSetting
 from .tenancy import Tenancy
 from .voters import VoterStates
 
@@ -110,15 +111,23 @@ class Stores:
         self.states: CoordinationStates | VoterStates | CheckedStore = self.reminders
         self.tenancy: Tenancy | None = None
         self.availability: Availability | None = None
+        where = getattr(states, "where", "")
+        own = Place(
+            (self.reminders if states is None else states).name, where if isinstance(where, str) else ""
+        )
+        self.setting = StatesSetting(store, own, self._knows_cluster)
         if isinstance(states, VoterStates):
             self.states = states
         elif states is not None:
             self.states = database = checked(states)
-            self.tenancy = Tenancy(database, store, clock, task)
+            self.tenancy = Tenancy(database, store, clock, task, self.setting)
             self.availability = Availability(self.tenancy, clock)
         save_all = save_all_of(self.reminders if states is None else states)
         self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))
         self._report_at = -inf
+
+    async def _knows_cluster(self, stored: bool) -> bool:
+        return self.tenancy is None or await self.tenancy.knows_cluster(stored)
 
     async def _commit(self, save_all: SaveAll, batch: "Batch") -> None:
         owners, writes = batch
@@ -448,6 +457,8 @@ class Owned:
                 f"its state was kept in {stored.store}, but this node's store ({states.name}) does not have it. Give all nodes the "
                 "same `states`. If it was moved or is lost, run `quorate accept-states`"
             )
+        if first and (refusal := await self._stores.setting.refusal()):
+            raise StateUnavailable(refusal)
         if not self._claims and (marked := fence_in(self._in_use)):
             self._went_back(last, marked)
         era = stored.era

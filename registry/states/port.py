@@ -53,9 +53,9 @@ class StateStore(Protocol):
     """A database for the states of `Durable` classes. All nodes that run such a class must use the same one.
 
     An *owner* is the encoded name of a singleton or of a partition. It has one fence, and a state for each *key*: that of an
-    entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. One more owner,
-    `b"cluster"`, has only a fence, which says which cluster uses the database. To check the database, a node reads that
-    fence regularly, and may save it again unchanged.
+    entity, or an empty one. A state maps the names of its parts to their values. All of these are bytes. A few more owners,
+    which begin with `b"cluster"`, have only fences, which say which cluster uses the database. A node reads and saves those
+    regularly, perhaps unchanged. An attribute `where`, the address without a password, lets nodes tell two databases apart.
 
     A node makes one call at a time for each owner, and may cancel it. `StaleFence` and `TooLarge` say that nothing was changed.
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.

@@ -3,6 +3,8 @@
 sd/<name>  `Stored`
 sk/<name>  the fence of a recent write that a database has confirmed; or empty
 sb/        the id by which a database knows this cluster, unless the cluster has a log
+sb/states  [name, address, session of the writer] of the cluster's state store; see `setting.py`
+sb/copy    the original of this log uses that state store; see `lineage.py`
 """
 
 from dataclasses import dataclass
@@ -13,6 +15,8 @@ from quorate.core import pack, unpack
 from .port import Fence
 
 CLUSTER_ID = b"sb/"
+SETTING = b"sb/states"
+IS_COPY = b"sb/copy"
 
 
 @dataclass(frozen=True, slots=True)

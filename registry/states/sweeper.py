@@ -7,17 +7,20 @@ that itself (`owned.py`).
 While a member knows only an earlier format of the states in the coordination store, all other nodes take them back to that.
 """
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
+from typing import NamedTuple
 
 from quorate.consensus import Delete, Event, KeyValue, Put, StoreError, Watch, absent, present, unchanged
-from quorate.core import Backlog, Subject, sleep, timeout
+from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name
 
 from . import buckets
+from .checked import FENCES_AT_ONCE
 from .owned import ATTEMPT_S, Stores
 from .port import Fence
 from .records import Stored
@@ -27,6 +30,13 @@ log = logging.getLogger("quorate.registry")
 RETRY_S = 5.0
 FOLD_S, MAX_FOLD_S = 0.5, 120.0  # between two rounds
 AT_ONCE = 100  # names in one round
+
+
+class Hidden(NamedTuple):
+    """What a node's state store lacks: `states` in the coordination store, and `owners` whose states only another store can count."""
+
+    states: int
+    owners: int
 
 
 class Sweeper:
@@ -59,6 +69,29 @@ class Sweeper:
                 watch.cancel()
         self._watch = self._members = None
 
+    async def hidden_states(self) -> Hidden:
+        """See `Singletons.hidden_states`."""
+        stores, kept_in = self._stores, dict[bytes, str]()
+        async for items in slices(await self._store.range(STORED), AT_ONCE):
+            for item in items:
+                name, store = item.key.removeprefix(STORED), Stored.decode(item).store
+                if store and self._store.peek(IN_USE + name).value is not None:
+                    kept_in[name] = store
+
+        async def count(name: bytes) -> Hidden:
+            known = await stores.states.fence(name) is not None
+            if kept_in[name] != stores.reminders.name or stores.states is stores.reminders:
+                return Hidden(0, not known)
+            keys = {key async for page in stores.reminders.key_pages(name) for key in page}
+            return Hidden(
+                sum([not (known and await stores.states.load(name, key)) for key in sorted(keys)]), 0
+            )
+
+        found: list[Hidden] = []
+        async for names in slices(list(kept_in), FENCES_AT_ONCE):
+            found += await asyncio.gather(*map(count, names))
+        return Hidden(sum(one.states for one in found), sum(one.owners for one in found))
+
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
         states, tenancy = self._stores.states, self._stores.tenancy
@@ -74,6 +107,7 @@ class Sweeper:
             await self._store.txn([present(item.key)], [Put(item.key, Stored(era, states.name).encode())])
             with suppress(StaleFence):  # an owner has begun the era by now
                 await states.save(name, b"", Fence(era, 0, 0), {})
+        await self._stores.setting.accept()
         if tenancy is not None:  # only now, because no running owner can add to a lost state any more
             await tenancy.database.accept_losses()
 

@@ -12,6 +12,8 @@ in memory is a new cluster at each start. So it is the tenant only while it runs
 Earlier versions wrote no record. Their database goes to the lasting cluster whose own records name owners in it, even if a single
 node has come first. A single node cannot prove that, so it reads without a trace, and writes only if nobody else does.
 
+A copy of the tenant's log has its id too. `lineage.py` tells them apart.
+
 The record decides who may raise fences. The fences alone keep the states right, also if two clusters become tenants at one moment.
 """
 
@@ -25,14 +27,17 @@ from typing import Any
 
 from quorate.consensus import MemoryStore, NoQuorum, Put, Store, absent
 from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, sleep, timeout
 from quorate.hashing import hash64
 from quorate.registry.errors import StaleFence, StateUnavailable
 from quorate.registry.records.keys import STORED
 
 from .checked import Adapted, CheckedStore
+from .lineage import Lineage
 from .port import Fence
 from .records import CLUSTER_ID, Stored
+from .setting import StatesSetting
 
 log = logging.getLogger("quorate.registry")
 
@@ -56,7 +61,12 @@ class Tenancy:
         store: Store,
         clock: Clock,
         task: Callable[[Coroutine[Any, Any, None]], object],
+        setting: StatesSetting,
     ) -> None:
+        self._setting = setting
+        self._lineage = (
+            Lineage(database, setting.own.where, store, clock) if isinstance(store, SqlStore) else None
+        )
         self.database = database
         self._store = store
         self._clock = clock
@@ -74,6 +84,8 @@ class Tenancy:
         """Record a lasting cluster now, so that the database is protected before its first use."""
         if self._lasting:
             self._task(self._record())
+        if self._lineage is not None:
+            self._task(self._lineage.keep_beating())
 
     async def require(self, owner: bytes) -> None:
         """Become the tenant if that is allowed, before a write for `owner`. Raises `StateUnavailable`, and what the stores raise."""
@@ -109,6 +121,8 @@ class Tenancy:
         async with self._lock:
             last = await self.database.fence(TENANT)
             if last is not None and last.ownership == await self._cluster_id():
+                if refusal := await self._refusal_of_copy(last):
+                    raise StateUnavailable(refusal)
                 self._refused = None
                 if write:
                     with suppress(StaleFence):
@@ -125,18 +139,36 @@ class Tenancy:
     async def take(self) -> None:
         """Become the tenant, whoever it is now. Raises what the stores raise."""
         async with self._lock:
-            await self._follow(await self.database.fence(TENANT))
+            tenant = await self._follow(await self.database.fence(TENANT))
+            if self._lineage is not None:
+                await self._lineage.enter(tenant, by_force=True)
+
+    async def knows_cluster(self, stored: bool) -> bool:
+        """See `StatesSetting`."""
+        if stored:
+            return await self._has_own_states()
+        last = await self.database.fence(TENANT)
+        return last is not None and last.ownership == await self._cluster_id()
 
     async def _check(self, owner: bytes) -> str:
         """Returns why this cluster may not use the database, or ""."""
         own, last = await self._cluster_id(), await self.database.fence(TENANT)
         if last is not None and last.ownership == own:
-            return ""
+            return await self._refusal_of_copy(last)
         if await self._may_follow(last, owner):
+            if refusal := await self._setting.refusal():
+                return refusal
             with suppress(StaleFence):  # another cluster was faster
-                await self._follow(last)
-                return ""
+                return await self._refusal_of_copy(await self._follow(last))
         return self._refusal()
+
+    async def _refusal_of_copy(self, tenant: Fence) -> str:
+        if self._lineage is None or await self._lineage.enter(tenant):
+            return ""
+        return (
+            f"the state store ({self.database.name}) belongs to another copy of this cluster's database. Give each copy its "
+            "own `states`. If the other is gone, run `quorate accept-states`"
+        )
 
     def _refusal(self) -> str:
         # Callers get only the first 180 characters of the reason for a failed start.
@@ -156,20 +188,22 @@ class Tenancy:
             return True
         return await self._is_quiet(partial(self._in_use, owner))
 
-    async def _follow(self, last: Fence | None) -> None:
+    async def _follow(self, last: Fence | None) -> Fence:
         write = LASTING if self._lasting else next(self._beats)
         record = Fence(0 if last is None else last.era + 1, await self._cluster_id(), write)
         await self.database.save(TENANT, b"", record, {})
         if not self._lasting and self._taken is None:
             self._task(self._keep_beating())
         self._taken, self._refused = record, None
+        return record
 
     async def _has_own_states(self) -> bool:
-        """Whether the database knows owners that this cluster has stored there."""
+        """Whether the database knows owners that this cluster has stored there, and no other database was accepted since."""
         items = await self._store.range(STORED)
         used = (item for item in items if Stored.decode(item).store == self.database.name)
         for item in islice(used, SAMPLE):
-            if await self.database.fence(item.key.removeprefix(STORED)) is not None:
+            last, stored = await self.database.fence(item.key.removeprefix(STORED)), Stored.decode(item)
+            if last is not None and (last.era >= stored.era or stored.only_read):
                 return True
         return False
 
@@ -181,7 +215,7 @@ class Tenancy:
         return {
             name: fence
             for name, fence in found.items()
-            if name != TENANT and (fence.write or not fence.ownership)
+            if not name.startswith(TENANT) and (fence.write or not fence.ownership)
         }
 
     async def _is_quiet(self, look: Callable[[], Awaitable[object]]) -> bool:

@@ -166,7 +166,7 @@ def test_a_testimony_ends_no_session_but_that_which_it_is_about() -> None:
             sim.kill("n4")
             sim.restart("n4")
             await sim.up("n4")
-            await ready(sim)
+            await sim.run_for(1.0)  # it has a session, but is ready only when the old one has ended
             new = sim.node("n4").store.session.id
             assert await holders(sim, "n1") == ["n1", "n2", "n3", "n4", "n4"]
             assert all(await asyncio.gather(accepted(old), accepted(old)))

@@ -382,7 +382,7 @@ def test_accepting_a_store_does_not_let_another_one_in() -> None:
             await sim.stop(other)
             sim.restart(other)
             await sim.run_for(3)
-            await move(sim)
+            await sim.stop(owner(sim))
             with pytest.raises(DoesNotStart, match="was kept in test"):
                 await ref.call(Jobs.read)
 

@@ -1,0 +1,199 @@
+"""Decides whether a node may be a member: its name must be free, and its settings those of the running members.
+
+The record of a killed node lasts as long as its session. So a node waits while a *rival* stands against it, and is refused only
+when that has outlived its session's lifetime, which shows that it runs. After all nodes have stopped, the settings can change.
+
+Only nodes that run singletons are held to the preset, and only those that run `Durable` classes to the state store. Without a rival,
+a node with another state store becomes a member, so that it can accept that store. Until then, it stores nothing.
+"""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
+from typing import NamedTuple
+
+from quorate.consensus import StoreError, Timing
+from quorate.consensus.store import BUSY_TTL_S
+from quorate.core import ConfigError, DecodeError, NameInUse, QuorateError, sleep, timeout
+from quorate.registry.objects.durable import Durable
+from quorate.registry.records.keys import MEMBERS
+from quorate.registry.records.members import Member, decode_member, member_key
+from quorate.registry.shards.site import Site
+
+log = logging.getLogger("quorate.registry")
+
+RETRY_S = 0.2
+STATES_S = 2.0  # for a database of states to reply, and between two looks at one that is not the cluster's
+LIFETIMES = 2.5  # of its session, after which a rival counts as running
+
+
+class Obstacle(NamedTuple):
+    rival: Member
+    error: QuorateError
+
+
+class Admission:
+    """Calls `changed` after each check, and `refused` at most once. `sessions` are those in which this node has written its record."""
+
+    def __init__(
+        self, site: Site, changed: Callable[[], None], refused: Callable[[Exception], None], *, hosts: bool
+    ) -> None:
+        self._site, self._store, self._setting = site, site.store, site.stores.setting
+        self._changed, self._refused, self._hosts = changed, refused, hosts
+        self._key = member_key(site.node.name)
+        self._checking = False
+        self._may_join = False
+        self._kinds = frozenset[str]()
+        self._durable = frozenset[str]()
+        self._watched: tuple[object, float] = (None, inf)  # a rival with the circumstances, and since when
+        self._told = ""
+        self.sessions = set[int]()
+        self.passed = False  # it stays so, because a lost session must not cost a running node its place
+        self.is_refused = False
+        self.why_not = ""
+
+    def allows_record(self) -> bool:
+        return self._may_join and not self._name_is_taken()
+
+    def has_states(self) -> bool:
+        """See `Member`."""
+        return bool(self._durable) and self._setting.agrees()
+
+    def look(self, kinds: frozenset[str]) -> None:
+        """Begin to check, if anything is in doubt. The node offers these classes."""
+        if self._hosts and kinds != self._kinds:
+            servers, self._kinds = self._site.node.exports.servers(), kinds
+            self._durable = frozenset(one for one in kinds if issubclass(servers.get(one, object), Durable))
+        if not self._checking and self._is_due():
+            self._checking = True
+            self._site.task(self._keep_checking())
+
+    def _is_due(self) -> bool:
+        if self.is_refused or not self._store.session.id:
+            return False
+        if not self._may_join or self._name_is_taken() or (self._durable and not self._setting.agrees()):
+            return True
+        self.why_not = ""
+        return not self.passed and self._store.peek(self._key).value is not None
+
+    def _name_is_taken(self) -> bool:
+        item = self._store.peek(self._key).value
+        return item is not None and item.session not in self.sessions
+
+    async def _keep_checking(self) -> None:
+        try:
+            while self._is_due():
+                try:
+                    await self._check()
+                except StoreError:
+                    self._watched = None, inf
+                self._changed()
+                if self._is_due():
+                    only_states = self.passed and not self._name_is_taken()
+                    await sleep(self._site.clock, STATES_S if only_states else RETRY_S)
+        finally:
+            self._checking = False
+
+    async def _check(self) -> None:
+        began_at, session = self._site.now(), self._store.session.id
+        lifetimes = {one.id: max(one.ttl_s, BUSY_TTL_S) for one in await self._store.sessions()}
+        if session not in lifetimes:
+            return
+        is_listed = self._store.peek(self._key).value is not None
+        others, seniors = self._others(lifetimes)
+        obstacle = self._same_name(others) or self._other_preset(seniors, lifetimes, lifetimes[session])
+        difference = "" if obstacle else await self._difference()
+        obstacle = obstacle or self._other_states(others, difference)
+        if obstacle is not None:
+            self._wait_for(obstacle, lifetimes[obstacle.rival.session], began_at)
+            return
+        self._may_join, self._watched = True, (None, inf)
+        # Two first nodes do not see each other, so each looks again when it has its record.
+        self.passed |= is_listed or bool(seniors) or not self._hosts
+        self.why_not = difference and (
+            f"{difference}, so no Durable class starts here. Correct `states`. If the states were moved or are lost, run "
+            "`quorate accept-states`"
+        )
+        self._tell(self.why_not)
+
+    def _others(self, living: Mapping[int, float]) -> tuple[list[Member], list[Member]]:
+        """The other members, oldest first; and those of them that run singletons, and came before this node."""
+        others, seniors, is_senior = list[Member](), list[Member](), True
+        for item in sorted(self._store.peek_range(MEMBERS).value, key=lambda item: item.create_revision):
+            if item.session in self.sessions:
+                is_senior = False
+                continue
+            with suppress(DecodeError):  # the directory reports it
+                if item.session in living:
+                    others.append(member := decode_member(self._site.codec, item))
+                    if is_senior and member.weight > 0:
+                        seniors.append(member)
+        return others, seniors
+
+    def _same_name(self, others: Sequence[Member]) -> Obstacle | None:
+        name = self._site.node.name
+        rival = next((one for one in others if one.node == name), None)
+        text = f"another node has the name {name}. Stop that one, or give each node its own name"
+        return rival and Obstacle(rival, NameInUse(text))
+
+    def _other_preset(
+        self, seniors: Sequence[Member], lifetimes: Mapping[int, float], own_s: float
+    ) -> Obstacle | None:
+        theirs = [lifetimes[one.session] for one in seniors]
+        if self.passed or not self._hosts or not theirs or own_s in theirs:
+            return None
+        text = (
+            f"the cluster has {_preset(theirs[0])}, as on {seniors[0].node}, but this node has {_preset(own_s)}. Give it "
+            "the same `preset` or `timing`. To change them, stop all nodes first"
+        )
+        return Obstacle(seniors[0], ConfigError(text))
+
+    async def _difference(self) -> str:
+        if not self._durable:
+            return ""
+        try:
+            async with timeout(self._site.clock, STATES_S):
+                return await self._setting.difference()
+        except StoreError:
+            raise
+        except Exception:  # noqa: BLE001 -- a database that is away must not stop what needs no state
+            return ""
+
+    def _other_states(self, others: Sequence[Member], difference: str) -> Obstacle | None:
+        for one in others if difference else ():
+            if one.has_states if one.library else any(map(one.suits, self._durable)):
+                text = (
+                    f"{difference}. Give it the same `states` as {one.node}. To change them, stop all nodes, copy the "
+                    "states, start the nodes, and run `quorate accept-states`"
+                )
+                return Obstacle(one, ConfigError(text))
+        return None
+
+    def _wait_for(self, obstacle: Obstacle, lifetime_s: float, began_at: float) -> None:
+        (rival, error), status = obstacle, self._store.status()
+        self.why_not = str(error)
+        watched = (
+            rival.session,
+            status.session,
+            status.leader,
+            status.term,
+        )  # a new leader renews all sessions
+        if watched != self._watched[0]:
+            self._watched = watched, self._site.now()
+        elif began_at >= self._watched[1] + LIFETIMES * lifetime_s:
+            self._tell(self.why_not)
+            if not rival.stopping and not (self.passed and isinstance(error, NameInUse)):
+                self.is_refused = True
+                self._refused(error)
+
+    def _tell(self, why: str) -> None:
+        if why not in ("", self._told):
+            log.error("%s does not fit into its cluster: %s", self._site.node.name, why)
+        self._told = why
+
+
+def _preset(lifetime_s: float) -> str:
+    presets = {"local": Timing.local(), "lan": Timing.lan(), "wan": Timing.wan()}
+    names = (f"the preset {name}" for name, one in presets.items() if one.busy_ttl_s == lifetime_s)
+    return next(names, f"sessions of {lifetime_s:g} s")

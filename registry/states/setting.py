@@ -1,0 +1,113 @@
+"""Which state store a cluster uses. A node with another one stores nothing, so the states are never split.
+
+The coordination store records the kind and the address. If a node has others, the states decide, because a database may have
+several addresses, and because earlier releases wrote no record:
+
+* The cluster's store is of the kind that most owners have used, and has their fences.
+* While nothing is stored, it is that of the running nodes. If none uses one, the next node chooses.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from quorate.consensus import KeyValue, Put, Store, unchanged
+from quorate.core import Codec, DecodeError, pack, slices, unpack
+from quorate.registry.records.keys import MEMBERS, STORED
+from quorate.registry.records.members import decode_member
+
+from .records import SETTING, Stored
+
+AT_ONCE = 500  # records that are decoded in one turn of the loop
+
+
+class Place(NamedTuple):
+    """The name of a state store, and its address if it has one."""
+
+    name: str
+    where: str = ""
+
+    def __str__(self) -> str:
+        return self.where or self.name
+
+
+class StatesSetting:
+    """Compares one node's state store with its cluster's. Methods raise what the stores raise.
+
+    `knows_cluster(stored)` says whether the node's database has the cluster's states or, if none are `stored`, its id.
+    """
+
+    def __init__(self, store: Store, own: Place, knows_cluster: Callable[[bool], Awaitable[bool]]) -> None:
+        self._store, self.own, self._knows_cluster = store, own, knows_cluster
+        self._lock = asyncio.Lock()
+        self._agreed: KeyValue | None = None
+
+    def agrees(self) -> bool:
+        """Whether this node is known to have the cluster's state store."""
+        item = self._store.peek(SETTING).value
+        if item is not None and item != self._agreed and _place_in(item) == self.own:
+            self._agreed = item
+        return item is not None and item == self._agreed
+
+    async def difference(self) -> str:
+        """Returns both values if they differ, or "". Records this node's if the cluster is free to take it."""
+        async with self._lock:
+            while not self.agrees():
+                if (other := await self._compare()) is not None:
+                    return f"the cluster keeps its states in {other}, but this node in {self.own}"
+        return ""
+
+    async def refusal(self) -> str:
+        """`difference` for callers, who get only the first 180 characters."""
+        difference = await self.difference()
+        return difference and f"correct `states`, or run `quorate accept-states`: {difference}"
+
+    async def accept(self) -> None:
+        await self._store.txn([], [self._put()])
+
+    async def _compare(self) -> Place | None:
+        used, own = await self._used(), self.own
+        item = self._store.peek(SETTING).value
+        recorded = None if item is None else _place_in(item)
+        if recorded == own:
+            return None
+        held = item is not None and await self._is_held(item)
+        if used:
+            name = own.name if used[own.name] == max(used.values()) else used.most_common(1)[0][0]
+            if recorded is None or recorded.name != name:
+                # A tie must not let two nodes take turns.
+                if recorded is not None and used[recorded.name] == used[name]:
+                    return recorded
+                recorded, held = Place(name, f"another database ({name})" if name == own.name else ""), False
+        binds = bool(used) or held
+        if recorded and binds and (recorded.name != own.name or not await self._knows_cluster(bool(used))):
+            return recorded
+        if held:
+            self._agreed = item
+        else:
+            await self._store.txn([unchanged(SETTING, item.mod_revision if item else 0)], [self._put()])
+        return None
+
+    async def _used(self) -> Counter[str]:
+        used = Counter[str]()
+        async for some in slices(await self._store.range(STORED), AT_ONCE):
+            used.update(name for item in some if (name := Stored.decode(item).store))
+        return used
+
+    async def _is_held(self, item: KeyValue) -> bool:
+        """Whether another node relies on the record. Its writer may not be a member yet."""
+        codec, writer = Codec(), unpack(item.value)[2]
+        for one in self._store.peek_range(MEMBERS).value:
+            with suppress(DecodeError):  # the directory reports it
+                if one.session != self._store.session.id and decode_member(codec, one).has_states:
+                    return True
+        return any(one.id == writer for one in await self._store.sessions())
+
+    def _put(self) -> Put:
+        return Put(SETTING, pack([*self.own, self._store.session.id]))
+
+
+def _place_in(item: KeyValue) -> Place:
+    return Place(*unpack(item.value)[:2])
