@@ -53,9 +53,14 @@ def when_serving(callback: Callable[[], None]) -> None:
 
 def before_abrupt_exit(callback: Callable[[], None]) -> None:
     """Call back when this process ends as a child of Celery's pool, which runs no exit hooks."""
+    process = os.getpid()
+
+    def ends(**_: object) -> None:
+        if os.getpid() == process:  # forked children inherit the hook
+            callback()
+
     if signals := sys.modules.get("celery.signals"):
-        process = os.getpid()
-        signals.worker_process_shutdown.connect(lambda **_: os.getpid() == process and callback(), weak=False)
+        signals.worker_process_shutdown.connect(ends, weak=False)
 
 
 def _in_gunicorn_worker(callback: Callable[[], None]) -> None:
