@@ -22,12 +22,18 @@ _WITHIN = re.compile(
 
 def sets_variables(lines: Sequence[bytes]) -> bool:
     """Whether these lines are those of an env file, and not secrets."""
+    lines = [line for line in lines if not _is_random(line)]
     likely = (
         len(lines) > 1
         and all(map(_MAY_SET.match, lines))
         and any(re.match(rb"[A-Za-z][a-z]{4}", one) for one in lines)
     )
     return likely or any(map(_SETS.match, lines))
+
+
+def _is_random(line: bytes) -> bool:
+    """Whether a line has so many odd signs that the short word before its `=` is an accident."""
+    return re.fullmatch(rb"\w{1,9}=\S{20,}", line) is not None and len(set(line) & set(b"!#%(*+<>@^`|~")) >= 3
 
 
 def is_reference(value: bytes, assigned: Collection[bytes]) -> bool:

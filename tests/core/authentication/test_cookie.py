@@ -400,6 +400,7 @@ def test_a_reference_is_no_cookie(read, value, tmp_path):
     "secret",
     [
         "k3Jx9=pQ7vLm2Zr8Tb",
+        "ab_cd=r&tl@qw4z&b8(hm#f(d1u5i2!+7mbw",
         "$k3Jx9pQ7vLm2Zr8Tb",
         "$2b$12$R9h/cIPz0gi.URNNX3kh2O",
         "7$(q=z_1)e$ab!x^0@4m",
