@@ -103,7 +103,7 @@ class NodeConfig:
         snapshot_after_bytes: int,
         runtime: Runtime | None,
         join_only: bool,
-        database_password: Password | None = None,
+        database_password: Password | None,
     ) -> Self:
         """Raises `ConfigError`."""
         secured, policy = checked_tls(tls), Topology.of(topology)

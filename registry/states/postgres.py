@@ -232,9 +232,9 @@ class _Shared(Generic[Q, R]):
             results = await within(RealClock(), SHARED_S, self._answer([self._asked[one] for one in replies]))
         except Exception as error:  # noqa: BLE001 -- the callers raise it
             results = [error] * len(replies)
-        for reply, result in zip(replies, results, strict=True):
+        for place, reply in enumerate(replies):
             if not reply.done():
-                reply.set_result(result)
+                reply.set_result(results[place])
 
 
 def _login(url: PostgresUrl) -> PostgresUrl:

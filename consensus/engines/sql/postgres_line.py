@@ -138,10 +138,11 @@ class Line:
         except BaseException:
             self._turn.release()
             raise
-        statement = self._group.start(self._perform(connection, action, writes=writes))
-        statement.add_done_callback(lambda _: self._turn.release())
+        ended = asyncio.Event()  # set by the task itself, which saves a turn of the loop
+        statement = self._group.start(self._perform(connection, action, ended, writes=writes))
+        statement.add_done_callback(lambda _: self._end_turn(ended))  # it may be cancelled before it begins
         try:
-            await asyncio.wait([statement])
+            await ended.wait()
         except asyncio.CancelledError:
             self._group.abandoned(self, statement)
             raise
@@ -176,7 +177,7 @@ class Line:
         return connection
 
     async def _perform(
-        self, connection: Connection, action: Action[T], *, writes: bool
+        self, connection: Connection, action: Action[T], ended: asyncio.Event, *, writes: bool
     ) -> T | DatabaseProblem:
         connector = self._group.connector
         connection.warnings.clear()
@@ -188,6 +189,8 @@ class Line:
             if not usable:
                 await self._log_out(connection)
             return problem
+        finally:
+            self._end_turn(ended)
         if writes and connection.warnings:
             return DatabaseProblem(
                 f"the database {connector.url.where} gave a warning, so the write may not be durable "
@@ -195,6 +198,11 @@ class Line:
                 in_doubt=True,
             )
         return result
+
+    def _end_turn(self, ended: asyncio.Event) -> None:
+        if not ended.is_set():
+            ended.set()
+            self._turn.release()
 
     async def _log_out(self, connection: Connection) -> None:
         """Wait until the server has closed it, so that it does not count beside the next one."""

@@ -167,7 +167,7 @@ class Lines:
 
     def lender(self) -> Line | None:
         """A line whose connection another one may borrow."""
-        connected = (line for line in (*self._for_states, self.main) if line.connected)
+        connected = (line for line in (self._lookout, *self._for_states, self.main) if line.connected)
         return min(connected, key=lambda line: (line is self.main, line.busy), default=None)
 
     def drop(self, connection: Connection) -> None:
@@ -198,7 +198,7 @@ class Lines:
                     self._judge(one, at_work)
             await asyncio.sleep(BETWEEN_LOOKS_S)
         self._abandoned.clear()
-        if not self._for_states:
+        if not self._for_states and self.main.connected:  # or else that may have to borrow it
             self._lookout.drop()
 
     def _judge(self, one: _Abandoned, at_work: dict[str, str] | None) -> None:
