@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from quorate import Fence, Node
+from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.jepsen_like import simulate
 from quorate.registry.states.tenancy import TENANT
 from tests import servers
@@ -20,10 +21,12 @@ class Flaky(Database):
 
     failures = reads = 0
     silent = False
-    broken_key = None
+    broken_key = problem = None
 
     async def fence(self, owner):
         self.reads += 1
+        if self.problem:
+            raise self.problem
         if self.silent:
             await asyncio.Event().wait()
         if self.failures:
@@ -62,6 +65,37 @@ def test_an_idle_node_rarely_asks_ignores_one_failure_and_notices_an_outage_and_
             database.failures = 0
             await sim.run_for(3)
             assert sim.node("n1").health().ready
+
+    simulate(main)
+
+
+def test_a_node_is_not_live_while_its_database_calls_for_a_restart():
+    async def main():
+        async with cluster(Ledger, states=(database := Flaky()), nodes=1) as sim:
+            for needs_restart in (False, True):
+                database.problem = DatabaseProblem("the cause", needs_restart=needs_restart)
+                await sim.run_for(40)
+                health = sim.node("n1").health()
+                assert (health.live, health.ready, "the cause" in health.why) == (
+                    not needs_restart,
+                    False,
+                    True,
+                )
+            database.problem = None
+            await sim.run_for(3)
+            assert sim.node("n1").health().ready
+
+    simulate(main)
+
+
+def test_a_call_waits_for_as_long_as_the_database_has_no_connection_to_spare():
+    async def main():
+        async with cluster(Ledger, states=(database := Flaky()), nodes=2) as sim:
+            database.problem = DatabaseProblem("too many connections", crowded=True)
+            call = sim.start("n1", sim.node("n1").entity(Ledger, "ada").within(60).call(Ledger.read))
+            await sim.run_for(25)
+            database.problem = None
+            assert await call == {}
 
     simulate(main)
 
