@@ -1,9 +1,13 @@
 """What is installed is what stands in the folders."""
 
 import pathlib
+import re
 import subprocess
 import sys
 import tomllib
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 import quorate.core.runtime.ports
 
@@ -61,3 +65,33 @@ def test_type_checkers_and_editors_find_the_package_from_any_folder(tmp_path: pa
 
 def test_a_class_has_one_identity() -> None:
     assert quorate.core.runtime.ports.Runtime.__module__ == "quorate.core.runtime.ports"
+
+
+def test_the_version_is_the_same_everywhere():
+    version = PROJECT["project"]["version"]
+    files = [ROOT / "deploy/Dockerfile", ROOT / "docs/deploy.md", *ROOT.glob("deploy/**/*.yaml")]
+
+    assert quorate.__version__ == version
+    assert {tag for file in files for tag in re.findall(r"quorate:(\d+\.[\d.]+)", file.read_text())} == {
+        version
+    }
+    assert re.findall(r"^## ([\d.]+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == version
+
+
+def test_each_dependency_and_tool_is_pinned_within_its_range_and_without_a_url():
+    text = (ROOT / "constraints.txt").read_text()
+    pins = re.findall(r"^([\w-]+)==(\S+)", text, re.MULTILINE)
+
+    assert "://" not in text
+    for group in (PROJECT["project"]["dependencies"], *PROJECT["dependency-groups"].values()):
+        for wanted in map(Requirement, group):
+            versions = [version for name, version in pins if name == canonicalize_name(wanted.name)]
+            assert versions and all(one in wanted.specifier for one in versions), (
+                f"{wanted}: run `make pins RENEW=`"
+            )
+
+
+def test_the_workflow_tries_each_listed_python():
+    listed = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["project"]["classifiers"]))
+
+    assert re.findall(r'"(3\.\d+)"', (ROOT / ".github/workflows/ci.yml").read_text()) == listed
