@@ -83,7 +83,8 @@ class MemberRecord:
 
     def _is_known(self) -> bool:
         admitted = self._admission.passed and not self._admission.is_refused
-        return not self._listed or (admitted and self._is_stored() and not self._unwritten())
+        offers_all = self._site.directory.current and not self._identities.is_recording()
+        return not self._listed or (admitted and offers_all and self._is_stored() and not self._unwritten())
 
     def _is_stored(self) -> bool:
         item = self._site.store.peek(self._key).value

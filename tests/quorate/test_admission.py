@@ -12,7 +12,7 @@ from quorate.cli import main as command
 from quorate.consensus import Delete
 from quorate.core import NameInUse
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.records.members import member_key
+from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.states.records import SETTING
 from tests.core.links.support import free_port
 from tests.quorate.test_node_database import COOKIE, PATIENT
@@ -71,6 +71,20 @@ def test_a_ready_node_is_a_member_with_its_version(store):
         assert {one.node: one.library for one in node.members()}[node.name] == quorate.__version__
 
     play(store, scene)
+
+
+def test_a_ready_node_offers_a_class_that_was_renamed():
+    class Purse(Durable):
+        pass
+
+    async def scene(sim, client):
+        node = await start(sim, "n2")
+        node.export(Purse, "purse", formerly=["wallet"])
+        await node.ready()
+        record = decode_member(node.kernel.codec, node.store.peek(member_key(node.name)).value)
+        assert "purse" in record.exports
+
+    play("sql", scene)
 
 
 @stores
