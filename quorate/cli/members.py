@@ -52,7 +52,7 @@ def _print(found: list[dict[str, Any]], json: bool) -> None:
     if json:
         output.print_json(found)
         return
-    rows = [[row["node"], row["role"], _state(row), row.get("library") or "-", _labels(row)] for row in found]
+    rows = [[row["node"], row["role"], _state(row), row.get("library", ""), _labels(row)] for row in found]
     output.print_rows(
         ("node", "role", "state", "quorate", "labels" if any(row[4] for row in rows) else ""), rows
     )
