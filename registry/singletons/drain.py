@@ -10,10 +10,11 @@ from contextlib import suppress
 from math import inf
 from typing import Self
 
-from quorate.consensus import Delete, Put, StoreError
+from quorate.consensus import Delete, Put, StoreError, absent, unchanged
 from quorate.core import sleep, timeout
 from quorate.core.goals import reachable
-from quorate.registry.records.keys import MEMBERS, WORKING, decode_name
+from quorate.registry.records.keys import ASSIGNMENTS, MEMBERS, WANTS, WORKING, decode_name
+from quorate.registry.records.singleton_records import encode_assignment
 from quorate.registry.records.statuses import DrainReport
 from quorate.registry.shards.deadline import Deadline
 from quorate.registry.shards.intake import LOOK_S, Work
@@ -41,8 +42,8 @@ async def drain(host: Host, deadline_s: float) -> DrainReport:
     host.moved.difference_update(here)  # they had moved away before, and have come back
     with Drain(host, deadline) as steps:
         await steps.hand_over()
-        here.update(dict.fromkeys(host.shards))
         await steps.finish()
+        here.update(dict.fromkeys(host.shards))
         until = await steps.give_up()
     if parking.in_memory:
         await host.keeper.pass_on(until - site.now())
@@ -59,7 +60,7 @@ class Drain:
         self._host = host
         self._site = host.site
         self._deadline = deadline
-        self._finishing = False
+        self._placing: set[bytes] = set()  # see `_place_new`
         self._rests = asyncio.Event()  # the work of this node needs no other node any more
         self._worked_at = deadline.began  # when work was last seen in progress
         self._objects = 0
@@ -75,7 +76,7 @@ class Drain:
         self._rests.set()
         if self._applies():
             self._site.drains.remove(self._deadline)
-        if self._finishing:  # also if it is cancelled, because the shards take no messages any more
+        if self._host.finishing:  # also if it is cancelled, because the shards take no messages any more
             self._site.transport.submit(self._host.close)
 
     async def hand_over(self) -> None:
@@ -95,13 +96,14 @@ class Drain:
         host, site, deadline = self._host, self._site, self._deadline
         if _can_hand_over(host):
             return
-        self._finishing = True
-        site.transport.submit(host.places_changed)
+        host.finish()
         while host.shards and self._applies():
             # Work can pass from a shard that is looked at later to one that was looked at before.
             work = await self._look() or await self._look()
             if not work:
                 self._rests.set()
+            else:
+                self._place_new()
             if self._others_work():
                 work = Work.MESSAGE
             needed_at = deadline.saves_at - self._objects * SAVE_S if work is Work.MESSAGE else -inf
@@ -147,13 +149,31 @@ class Drain:
             with suppress(StoreError):
                 await store.txn([], [Delete(key)], urgent=True)
 
+    def _place_new(self) -> None:
+        """Assign to this node the new shards that no node takes, because the work in progress may be calling them."""
+        site, directory = self._site, self._site.directory
+        me = directory.members.get(site.node.name)
+
+        async def assign(name: bytes, revision: int) -> None:
+            put = Put(ASSIGNMENTS + name, encode_assignment(site.codec, site.node.name))
+            with suppress(StoreError):  # it is tried again
+                await site.store.txn([unchanged(WANTS + name, revision), absent(put.key)], [put])
+            self._placing.remove(name)
+
+        for name in sorted(directory.wants.keys() - directory.places.keys() - self._placing):
+            spec = directory.wants[name]
+            suits = me is not None and not me.cordoned and me.suits(spec.kind, spec.where)
+            if suits and not any(one.takes(spec.kind, spec.where) for one in directory.members.values()):
+                self._placing.add(name)
+                site.task(assign(name, spec.revision))
+
     def _others_work(self) -> bool:
         store = self._site.store
         return any(item.session != store.session.id for item in store.peek_range(WORKING).value)
 
     async def _watch(self) -> None:
         while self._applies():
-            if not self._finishing or self._rests.is_set():  # otherwise `finish` looks
+            if not self._host.finishing or self._rests.is_set():  # otherwise `finish` looks
                 await self._look()
             await self._pause()
 
@@ -164,7 +184,7 @@ class Drain:
         """Return what is in progress on this node. Busy shards begin to move without waiting for their turn."""
         most, objects, pause_at = Work.NONE, 0, LOOKED_AT_ONCE
         for name, shard in list(self._host.shards.items()):
-            if work := shard.look(finishing=self._finishing):
+            if work := shard.look(finishing=self._host.finishing):
                 self._host.departures.excuse(name)
                 self._worked_at = self._site.now()
             elif shard.begun and not shard.is_open and shard.lease.valid():

@@ -40,6 +40,7 @@ class Host:
         self.owners: dict[bytes, ShardOwner] = {}
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
         self.moved: set[bytes] = set()  # the names of shards that have moved away
+        self.finishing = False  # see `finish`
         self.changed = asyncio.Event()  # set whenever a shard starts or stops here
         self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
         # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
@@ -53,6 +54,7 @@ class Host:
             self.shards.pop(name, None)
         else:
             self.shards[name] = shard
+            shard.look(finishing=self.finishing)  # in a drain, before its first message
         self.changed.set()
 
     def find_local(self, name: bytes, fence: int, key: bytes) -> ProcessControl | None:
@@ -119,8 +121,9 @@ class Host:
         elif (where := self.site.directory.place(name)[0]) is not None and where.host == self.site.pid:
             self.owner(name)
 
-    def places_changed(self) -> None:
-        """Nodes to which shards are assigned may have begun to stop."""
+    def finish(self) -> None:
+        """This node drains, and no other one can take its shards, even if they are assigned there."""
+        self.finishing = True
         self._for_all(ShardOwner.place_changed)
 
     def session_changed(self, session: int, opened: bool) -> None:

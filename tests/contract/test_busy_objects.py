@@ -57,6 +57,13 @@ class Worker(quorate.Singleton):
     async def tell_beside(self, other, after_s):
         await self.tell(other, after_s)
 
+    async def tell_new(self, kind, key):
+        await asyncio.sleep(2)
+        cls, node = type(self), self.node
+        await self.tell(
+            node.entity(cls, key) if kind == "entity" else await node.singleton(quorate.Name(cls, key)), 0
+        )
+
     async def count(self, seconds):
         for second in range(seconds):
             await asyncio.sleep(1)
@@ -304,6 +311,23 @@ def test_streams_are_read_to_their_end(kind, how):
             await stop(stage, how)
             assert await asyncio.gather(*readers) == [list(range(22))] * 12
             assert await stage.ask("read") == stage.all_are(["first", "counted"])
+
+    simulate(main)
+
+
+@long
+@each_kind
+@pytest.mark.parametrize("how", ["last", "all"])
+def test_a_message_in_progress_can_call_an_object_that_has_never_run(kind, how):
+    async def main():
+        async with crowd(kind, 4, workers=workers_for(how)) as stage:
+            new = [replace(one, key=f"new/{one.key}") for one in stage.subjects]
+            calls = [stage.call(one, "tell_new", kind, f"new/{one.key}") for one in stage.subjects]
+            await stage.sim.run_for(0.1)
+            assert await stop(stage, how) < 4
+            await asyncio.gather(*calls)
+            assert await stage.ask("read") == stage.all_are(["first", "has told"])
+            assert await stage.ask("read", subjects=new) == {one.key: ["told"] for one in new}
 
     simulate(main)
 
