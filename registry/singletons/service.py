@@ -420,6 +420,10 @@ class Singletons:
         A singleton that is not handed over in time, or cannot run elsewhere, is stopped. Its state becomes
         the checkpoint, or is parked. The `deadline_s` seconds include that.
 
+        All objects finish their messages concurrently. If no node can take them, they also handle those that wait, as far as
+        the time allows. Jobs, reentrant calls and `terminate` are cancelled in the last tenth of the time, and other messages at
+        its end. One that began during the drain can prolong it by a tenth, at most 3.5 s.
+
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
