@@ -12,7 +12,6 @@ from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
-from .replica import Database as Database  # noqa: PLC0414 -- for the node
 
 log = logging.getLogger("quorate.registry")
 
@@ -33,6 +32,7 @@ PRAGMA temp.auto_vacuum = FULL;
 CREATE TEMP TABLE writes (owner BLOB, fence TEXT, since TEXT, stored INTEGER, clears INTEGER);
 CREATE TEMP TABLE changes (owner BLOB, key BLOB, part BLOB, value BLOB);
 CREATE INDEX temp.changes_by_owner ON changes (owner);
+CREATE TEMP TRIGGER unstage AFTER DELETE ON writes BEGIN DELETE FROM changes; END;
 CREATE TEMP TRIGGER store AFTER UPDATE ON writes WHEN NEW.stored BEGIN
     INSERT INTO quorate_fences VALUES (NEW.owner, NEW.fence) ON CONFLICT (owner) DO UPDATE SET fence = NEW.fence;
     DELETE FROM quorate_parts WHERE owner = CASE WHEN NEW.clears THEN NEW.owner END;
@@ -112,18 +112,13 @@ class SqliteStates(CheckedStore):
         self, writes: Sequence[StateWrite], *, adds: bool = False, clears: bool = False
     ) -> list[bool]:
         """Returns which writes were stored. With `adds`, owners may be new. With `clears`, their states are deleted."""
+        staged_in: sqlite3.Connection | None = None
 
         def store(database: sqlite3.Connection) -> list[bool]:
-            fences = [(one.owner, one.fence.text(), one.since.text()) for one in writes]
-            changes = [
-                (one.owner, key, *change)
-                for one in writes
-                for key, state in one.states.items()
-                for change in state.items()
-            ]
-            database.executescript("DELETE FROM writes; DELETE FROM changes")
-            _stage(database, "writes (owner, fence, since)", fences)
-            _stage(database, "changes", changes)
+            nonlocal staged_in
+            if database is not staged_in:  # this is repeated while another process writes
+                _stage(database, writes)
+                staged_in = database
             database.execute(STORE, {"adds": adds, "clears": clears})
             refused = {owner for (owner,) in database.execute("SELECT owner FROM writes WHERE NOT stored")}
             return [one.owner not in refused for one in writes]
@@ -157,7 +152,20 @@ class SqliteStates(CheckedStore):
                 log.warning("%s loses states if two machines use it: %s", self._path, why)
 
 
-def _stage(database: sqlite3.Connection, table: str, rows: Sequence[Sequence[object]]) -> None:
+def _stage(database: sqlite3.Connection, writes: Sequence[StateWrite]) -> None:
+    fences = [(one.owner, one.fence.text(), one.since.text()) for one in writes]
+    changes = [
+        (one.owner, key, *change)
+        for one in writes
+        for key, state in one.states.items()
+        for change in state.items()
+    ]
+    database.execute("DELETE FROM writes")
+    _insert(database, "writes (owner, fence, since)", fences)
+    _insert(database, "changes", changes)
+
+
+def _insert(database: sqlite3.Connection, table: str, rows: Sequence[Sequence[object]]) -> None:
     for start in range(0, len(rows), STAGED_AT_ONCE):
         some = rows[start : start + STAGED_AT_ONCE]
         places = ", ".join([f"({', '.join('?' * len(some[0]))})"] * len(some))

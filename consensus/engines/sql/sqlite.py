@@ -43,7 +43,10 @@ TRIM_PARTS = 16
 
 
 class SqliteLog:
-    """A `LogDatabase`. The folder beside the file has a lock for each node."""
+    """A `LogDatabase`. The folder beside the file has a lock for each node.
+
+    Once the file is gone, `read` and `append` raise `StoreStopped`.
+    """
 
     engine = "sqlite"
     proves_deaths = HAS_LOCKS

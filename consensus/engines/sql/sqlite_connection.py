@@ -244,6 +244,8 @@ class SqliteConnection:
         Before 3.51.3, SQLite loses commits if another connection resets the -wal while a checkpoint begins
         (https://sqlite.org/wal.html#walresetbug). A reader excludes that. If it uses the -wal, that cannot be reset. If it does
         not, the checkpoint cannot write to the file.
+
+        It waits for nobody, but keeps writers out while it runs. Otherwise busy ones would never let it reach the end.
         """
         if (database := self._database) is None:
             return
@@ -251,7 +253,7 @@ class SqliteConnection:
         if self._changes != before and self._hold.wal_bytes > WAL_BYTES:
             with closing(self._open()) as reader:
                 reader.executescript("BEGIN; PRAGMA schema_version")
-                database.execute("PRAGMA main.wal_checkpoint(PASSIVE)").fetchall()
+                database.execute("PRAGMA main.wal_checkpoint(FULL)").fetchall()
 
     def _require_same_files(self, *, in_doubt: bool = False) -> None:
         self._check_files()
