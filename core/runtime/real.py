@@ -25,8 +25,6 @@ from typing import Any
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
-from quorate.core.errors import ConfigError
-
 from .fork_guard import FORK_GUARD
 from .guarded_child import can_guard
 from .loop_monitor import RealLoopMonitor
@@ -297,7 +295,7 @@ class RealNetwork:
             except NotImplementedError:
                 for one in bound:
                     one.close()
-                raise ConfigError(
+                raise OSError(
                     "a node with TLS cannot listen on this event loop, which is the default on Windows. Run it with "
                     "asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)"
                 ) from None
