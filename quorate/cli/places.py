@@ -19,7 +19,7 @@ from quorate.consensus.storage.datadir import set_seal
 from quorate.core import ConfigError, NodeName, QuorateError
 from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.core.runtime.real_disk import RealDisk
-from quorate.core.values.passwords import without_password
+from quorate.core.values.passwords import only_scheme, without_password
 from quorate.registry.states import journal
 
 from .backup import (
@@ -142,7 +142,7 @@ def _server_at(text: str) -> "_Etcd | _Database | None":
         return _Database(text, database.where)
     if "://" in text:
         raise ConfigError(
-            f"{without_password(text)} is neither a directory nor an address such as postgresql://db/app, "
+            f"{only_scheme(text)} is neither a directory nor an address such as postgresql://db/app, "
             "sqlite://quorate.db or etcd://10.0.0.1:2379/name"
         )
     return None
@@ -274,7 +274,7 @@ async def raise_fences_at(address: str) -> dict[str, object]:
     clock, etcd = RealClock(), etcd_at(address)
     if etcd is None:
         raise ConfigError(
-            f"{without_password(address)} is not an address such as etcd://10.0.0.1:2379/name. Other stores raise their fences themselves"
+            f"{only_scheme(address)} is not an address such as etcd://10.0.0.1:2379/name. Other stores raise their fences themselves"
         )
     count, above = await _etcd().raise_fences(etcd, clock, _later)
     return {"store": without_password(address), "keys": count, "above": above}
