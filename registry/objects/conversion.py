@@ -81,8 +81,16 @@ class Conversion:
         await begin(checkpoint)
         if mark_of(stored).startswith(OWN) or type(self._server).take_over is Singleton.take_over:
             return
-        stays_in_memory = self._has_own and not stored._has_content()
-        stored._change(MARK, None if stays_in_memory else INHERITED + self._digest)
+        if stored._has_content():
+            stored._change(MARK, INHERITED + self._digest)
+        elif self._has_own:  # it stays in memory
+            stored._change(MARK, None)
+        else:
+            stored._change_with_next(MARK, INHERITED + self._digest)
+            self._warn(
+                "has not copied its old checkpoint into self.state in take_over. After the first change of self.state, "
+                "take_over gets None"
+            )
 
     def _warn(self, text: str) -> None:
         current_log(LOGGER).warning("%s %r %s", type(self._server).__qualname__, self._server.name, text)

@@ -334,6 +334,10 @@ class StoredState:
         self._set(part, data)
         self._unsaved[part] = data
 
+    def _change_with_next(self, part: bytes, data: bytes) -> None:
+        """Make a change when any other part is next assigned."""
+        self._first[part] = data
+
     async def _save_apart(self, part: bytes, data: bytes) -> None:
         """Save one part now, without the changes of a message in progress."""
         changes, self._first = {**self._first, part: data}, {}

@@ -46,6 +46,16 @@ class Forgets(DurableProbe):
     take_over = quorate.Singleton.take_over
 
 
+class ConvertsAtFirstWrite(DurableProbe):
+    def take_over(self, state):
+        self.old = state
+
+    def _put(self, word):
+        if self.old is not None:
+            self.state["words"], self.old = self.old, None
+        super()._put(word)
+
+
 class KeepsBoth(Checkpoints, quorate.Durable):
     def _put(self, word):
         super()._put(word)
@@ -104,7 +114,7 @@ async def test_a_state_that_was_handed_over_does_not_return_to_an_emptied_one(st
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", [Forgets, ConvertsInSteps])
+@pytest.mark.parametrize("first", [Forgets, ConvertsInSteps, ConvertsAtFirstWrite])
 @on_stage(Probe)
 async def test_the_checkpoint_waits_until_take_over_has_copied_it(stage, first):
     await stage.tell("save", "old")
@@ -130,6 +140,15 @@ async def test_after_a_rollback_only_a_new_checkpoint_is_passed(stage, writes, c
     await stage.deploy("stopped")
     await two_more_starts(stage, ["old", "back" if writes else "new"])
     assert ("has run as a Singleton again" in caplog.text) == writes
+
+
+@on_stage(Probe)
+async def test_a_checkpoint_that_take_over_does_not_copy_lasts_until_the_first_write(stage, caplog):
+    await stage.tell("save", "old")
+    rebase(stage, ConvertsAtFirstWrite)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, ["old"])
+    assert "has not copied its old checkpoint" in caplog.text
 
 
 class LeavesNoMark(DurableProbe):
