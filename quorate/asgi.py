@@ -57,6 +57,8 @@ def lifespan(
     seconds, its start fails. With `ready_s=0`, it does not wait: it serves while the store is away, and the node joins later.
     At its end, the node first hands its singletons over, for at most `drain_s` seconds.
     With `metrics`, a `quorate.shared_metrics.SharedMetrics`, the node's metrics are served with those of the other workers.
+
+    A worker does not react to SIGTERM while it waits for the store.
     """
     if metrics is not None and not hasattr(metrics, "publishing"):
         raise ConfigError(f"metrics must be a quorate.shared_metrics.SharedMetrics, not {metrics!r}")
@@ -248,6 +250,10 @@ def dashboard(
     * `hide_names`: show aliases instead of the names of singletons, jobs, entities and processes.
     * `show_states`: show the states of entities. They may hold private data, so this needs `user`.
     * `label`: shown at the top, such as "production".
+
+    An open tab delays the server's shutdown by up to 10 s. Entities are counted only while somebody looks, every 5 s at
+    most. A node's figures are red at the limits of the alerts, and a mailbox from 100 messages. Runners appear only with
+    their pool.
 
     Raises `ConfigError`.
     """

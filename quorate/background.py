@@ -361,6 +361,9 @@ def start(
     `owns` says whether loops, jobs and singletons may run in this process. By default they may, unless the application is
     being loaded by gunicorn's master, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
     Of forked processes, only gunicorn's workers own. A pool's runner never owns. Every process can make calls.
+
+    Prefer `flask run --debug` to `app.run(debug=True)`, whose reloader would keep running old jobs. A spawned child of
+    `multiprocessing` can call a class of the main script only if the class has a `name=`.
     """
     require_seconds("drain_s", drain_s)
     if not isinstance(owns, bool | None):

@@ -130,6 +130,10 @@ class NodeCollector(Collector):
 
     It can be scraped on that loop or from any other thread. With `per_singleton`, scrapes from another thread also get
     the metrics in `PER_SINGLETON`, with the labels `name` and `kind`. Scrapes on the loop do not, because they would block it.
+
+    Metrics of individual jobs cover 100 late or failed jobs, and 100 others. With many jobs, the counts of jobs are those
+    of the previous scrape. The counters of a link or a pool start from 0 with each link or manager. Links to runners are
+    left out.
     """
 
     def __init__(

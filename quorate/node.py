@@ -378,7 +378,7 @@ class Node(ProcessNode):
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a `Singleton` class with this key, at once.
 
-        There may be millions of them. Its first message starts the entity, on the node that the cluster chooses; when it is idle, it
+        Its first message starts the entity, on the node that the cluster chooses; when it is idle, it
         is stopped, and its state is saved. Raises `NotASingleton`, `EncodeError`, `TooLarge`, and `RuntimeError` if the node is stopping.
         """
         return self.singletons.entity(kind, key)

@@ -41,6 +41,9 @@ class SharedMetrics(Collector):
     Pass it to `lifespan` or `WithNode`, or use `publishing`. With `at`, such as "0.0.0.0:9102", one worker serves the metrics
     there, and another takes over when it ends. Or register this collector in the registry that your application serves.
     Raises `ConfigError`.
+
+    A killed or frozen worker is left out after 20 s. If another program has the port, the workers wait for it. There are no
+    metrics per singleton.
     """
 
     def __init__(self, folder: str | os.PathLike[str] | None = None, *, at: str | None = None) -> None:

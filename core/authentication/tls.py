@@ -41,6 +41,10 @@ class TLS:
     If the files have changed, they are read again for the next connection. If they are invalid then, the old ones stay in
     use, and a warning is logged. Raises `ConfigError` if they are invalid at first: for example, the certificate has
     expired, or is not from one of these CAs.
+
+    `Node(tls=...)` also takes a server's and a client's `ssl.SSLContext` with `CERT_REQUIRED`. Set
+    `check_hostname = False`, unless the certificates name the hosts too. Contexts are not reloaded, and a watchdog cannot
+    use them.
     """
 
     def __init__(self, cert: str | Path, key: str | Path, ca: str | Path) -> None:

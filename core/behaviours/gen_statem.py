@@ -60,7 +60,10 @@ EVENT_TIMEOUT: Final = Timeout.EVENT
 
 
 class GenStatem(GenServer, Generic[S], behaviour=True):
-    """Base class of state machines. `__init__` must set the initial state with `goto`. It may also start timeouts."""
+    """Base class of state machines. `__init__` must set the initial state with `goto`. It may also start timeouts.
+
+    Several actions of one handler on the same timeout apply in order, while OTP's `gen_statem` applies only the last.
+    """
 
     _quorate_cell_kind = StatemCell
     _quorate_enters: ClassVar[bool] = False

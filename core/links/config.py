@@ -16,6 +16,12 @@ class LinkConfig:
 
     All nodes of a cluster should use the same preset. If a peer sends heartbeats less often than this node's timeout,
     its link is closed. Raises `ConfigError` for values that cannot work.
+
+    A large message travels in fragments, and delays only later signals from the same sender to the same receiver. If it is
+    sent to a name, it delays all signals of its sender. All plain asyncio code of a node is one sender. Large `bytes` are
+    sent without a copy as an argument, a field, or one of the first 16 members of a list or dict. Beside other traffic,
+    about 128 KiB are in flight, so a long round trip limits the throughput. A link closes if 128 MiB of replies wait for
+    it.
     """
 
     heartbeat_s: float = 0.5  # between heartbeats on each lane

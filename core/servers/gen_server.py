@@ -50,6 +50,10 @@ T = TypeVar("T")
 class GenServer:
     """Base class of servers. A subclass sets its state in `__init__`, where `self.pid` and `self.process` are
     already available.
+
+    An idle server begins a call in the turn of the event loop in which the call is made or arrives. A call from another
+    node does not overtake a reply that the server awaits. `CallCycle` is not raised for a cycle through a deferred reply or
+    a task; such a call times out. Other processes learn of an exit after `terminate` has finished and the name is free.
     """
 
     drop_late_calls: ClassVar[bool] = False

@@ -28,7 +28,10 @@ DEFAULT_TIMEOUT: float = -1.0  # use the node's `call_timeout_s`
 
 
 class Ref(Generic[S_co]):
-    """The address of a server, as seen from one node. `ref.pid` identifies the server."""
+    """The address of a server, as seen from one node. `ref.pid` identifies the server.
+
+    Do not store or send the `pid` of a singleton's or entity's ref: it is the address of a forwarder on this node.
+    """
 
     __slots__ = ("_kernel", "_timeout_s", "pid")
 
@@ -141,6 +144,10 @@ class Ref(Generic[S_co]):
 
         The call also raises `KeyReused`, `TooManyKeys` and `PartlyDone`. If the method crashes, nothing is saved, and the key stays free.
         This method raises `TypeError` unless the ref is that of a singleton or an entity, and `ValueError` for an empty key.
+
+        Arguments count as the same if they are equal, or if a dataclass has only gained a field with a default. The method
+        cannot use `caller().later()` or `retire`. An `@idempotent` method runs again instead of raising `PartlyDone`.
+        Deleting the object forgets its keys.
         """
         raise TypeError(
             f"only a Durable singleton or entity keeps the keys of calls, and {self!r} is the ref of a process; use the ref from "

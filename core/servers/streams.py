@@ -28,6 +28,19 @@ class ReplyStream(Generic[T_co]):
     cancelled, when its process exits, and when nothing refers to it any more, as after `break`.
 
     `position` is the number of items that were read.
+
+    If nothing is read for 1.25 timeouts while the buffer is full, the method is cancelled. The reader gets the buffered
+    items and then `CallTimeout`, unless the stream is `@idempotent` and resumes. An `asyncio.timeout` in the method may
+    span its `yield`s. Items have the limits of a reply. An entity with an open stream is not idle. A `GenStatem` has no
+    streams.
+
+    If the object is deleted while an `@idempotent` stream is interrupted, resuming starts an entity again, and then:
+
+    * If the object had a `Durable` state, the reader gets `CalleeExited`. An emptied state counts as deleted. To tell, the
+      first such stream of an object costs one write.
+    * If it had a checkpoint, the reader gets `CalleeExited`, unless the new object has a checkpoint too.
+    * If it had stored nothing, the stream continues. The reader gets `ResultLost` if the method then asks for
+      `stream_position()` and yields no more.
     """
 
     __slots__ = (

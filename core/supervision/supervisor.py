@@ -109,6 +109,16 @@ class Supervisor(GenServer):
     `node.start` returns when all children have started. If one cannot be started, those before it are stopped
     in reverse order, and `ChildStartFailed` is raised from the child's error. Raises `ConfigError` for
     invalid settings, and `ChildExists` if two children have the same id.
+
+    The differences from OTP:
+
+    - `which_children` lists in the order of start, not in reverse. `terminate_child` also takes a pid.
+    - A child starts or fails: there is no `ignore`. An invalid spec raises where it is made.
+    - A stopped child begins to exit immediately, not after its earlier messages.
+    - `terminate` runs even without trapped exits. Killing a supervisor kills its whole tree.
+    - `shutdown_s` also limits `terminate` when a child exits by itself.
+    - `intensity` is 3, not 1. A restart after `ClaimLost`, `NoQuorum` or `OutcomeUnknown` does not count, if the child had
+      run for 0.5 s.
     """
 
     strategy: Strategy = "one_for_one"

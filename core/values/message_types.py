@@ -36,6 +36,10 @@ def register_type(
     `pack` returns a value that can be sent, and `unpack` creates an instance from it. Both run on the event loop, and
     `unpack` gets whatever a peer has sent. They apply to this class only, not to its subclasses. `name` is that of
     `Node.export`.
+
+    Pydantic's own field types, such as `HttpUrl`, and models with private attributes need this function, as do subclasses
+    of built-in types. A parametrized model needs only its own export. A dataclass runs its `__post_init__` again on the
+    receiver. `bytearray` and `memoryview` arrive as `bytes`.
     """
     return RegisteredType(kind, pack, unpack, name)
 

@@ -106,6 +106,16 @@ class Simulation:
 
     Leaving the block ends the simulation without closing the nodes. Raises `ConfigError` outside of `simulate`, or
     if a node refuses its settings.
+
+    `with sim.database.trouble(kind, nodes=["n1"])` makes the database "refusing", "silent", "slow", "late", "read-only" or
+    "full", or gives a "lost-reply". It also has `restart()` and `fail_over(lost_s=1)`. Partitions cut only links, but
+    `isolate` also cuts a node off from the database. `sim.runners.troubles["crash"] = 0.5` makes half of the boots of
+    runners fail.
+
+    Each callback costs a fixed simulated time. A blocking function that runs for 10 real seconds without waiting raises
+    `Hang`. Waits inside C, such as `flock`, take real time, and no simulated code runs meanwhile. So threads that share an
+    SQLite file need a `threading.Lock` around each transaction. On free-threaded Python, set `PYTHON_GIL=1` if other
+    threads exist.
     """
 
     def __init__(

@@ -80,6 +80,8 @@ def sim_test(
 
     The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
     An unknown outcome fails the test, too. Raises `ConfigError` for invalid arguments. See `docs/testing.md`.
+
+    Goals are found by their literal names in the source, so add other goals to `goals`. The test needs no asyncio marker.
     """
     own_seeds = tuple(range(1, seeds + 1) if isinstance(seeds, int) else seeds)
     if not own_seeds:

@@ -263,7 +263,10 @@ def drain(
     access: Access = ACCESS,
     json: Json = False,
 ) -> None:
-    """Make a node hand everything over to the others. A node of `quorate node` then exits, as after SIGTERM."""
+    """Make a node hand everything over to the others. A node of `quorate node` then exits, as after SIGTERM.
+
+    Singletons that remain are listed, and the exit code is still 0.
+    """
     report = connect.ask(at, "drain", deadline_s, access=access, timeout_s=deadline_s + 10.0)
     if json:
         output.print_json(report)

@@ -1,4 +1,27 @@
-"""The commands that judge histories in files: `quorate jepsen check` and `quorate jepsen report`."""
+"""The commands that judge histories in files: `quorate jepsen check` and `quorate jepsen report`.
+
+The rules for a file:
+
+* JSON has an object for each entry, alone or in one array. EDN has a map for each entry, alone or in one vector. A line of
+  Porcupine looks like `INFO jepsen.util - 0 :ok :read 1`.
+* An entry needs `process`, `type` and `f`. The order of the file is the order of the history. `time` is in nanoseconds, and
+  only reports use it. In JSON, an `index` must count from 0 without gaps.
+* Other fields are ignored, unless they look like a misspelled `value`.
+* A completion needs its `invoke`, except in the process `nemesis`. The keys `7` and `"7"` are the same, but the processes
+  `1` and `"1"` differ.
+* Jepsen's `[key value]` pairs are split by key if every read is invoked with `[key nil]`. If the pairs could be plain
+  values, the verdict is unknown without `--independent` or `--no-independent`.
+* The file may be UTF-8 or UTF-16. A line that begins with `# `, `;` or `//` is a comment.
+
+Operations are ignored for four reasons:
+
+* `failed`: they had no effect. The verdict is unknown if no operation succeeded.
+* `unanswered`: reads without a reply. The verdict is unknown if no read succeeded.
+* `null`: reads of null, which Jepsen always accepts. The verdict is unknown if no other read was checked, or if such a read
+  follows an acknowledged write and no other read of its key was checked.
+* `unsupported`: the model does not know their `f`. The verdict is unknown if such an operation returns a value, has no key,
+  or has a key that is checked.
+"""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, cast

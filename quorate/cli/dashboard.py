@@ -157,7 +157,12 @@ def top(
     access: Access = ACCESS,
     json: Json = False,
 ) -> None:
-    """Show the views of the operator's page in this terminal."""
+    """Show the views of the operator's page in this terminal.
+
+    With --json, the keys are view, at, status, source, nodes, pools and data.
+    The exit code is 0 if any node or the database has answered.
+    The states of entities are not hidden.
+    """
     from quorate.dashboard import terminal
     from quorate.dashboard import top as screen
 

@@ -46,6 +46,9 @@ def entities(
     """Count the entities of each class, list the keys of one, or show or delete an entity.
 
     Give a KEY as it is listed: user-7, 7, '7', ('a', 1) or UUID('...'). Exit code 3 if an answer is incomplete.
+
+    If --store reaches no node, the command reads the database.
+    It then cannot delete, see what runs, or read a separate state store.
     """
     key = delete if show is None else show
     if show is not None and delete is not None:

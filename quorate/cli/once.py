@@ -42,6 +42,11 @@ def once(
     """Run a command while no other copy runs it, with its fence in $QUORATE_FENCE.
 
     The exit code is that of the command, or 75 if it was killed because the lease was not renewed.
+
+    $QUORATE_OWNER has the name.
+    SIGTERM, SIGHUP and Ctrl-C send SIGTERM to the command.
+    If a signal ends it, the exit code is 128 plus the signal's number.
+    With --cron, the command gets no stdin, and a stop has the exit code 0.
     """
     from .once_command import Once  # slow to import, and not needed by other commands
 

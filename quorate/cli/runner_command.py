@@ -2,6 +2,9 @@
 
 After SIGTERM, the runner finishes its work and exits. A second SIGTERM ends that work. The last line on stderr says why the runner
 has exited. The exit codes are those of `failures.py`, and 4 if it has lost its cluster.
+
+After its work, the runner sends results for up to 60 s. If `DJANGO_SETTINGS_MODULE` is set, it calls `django.setup()`
+before it imports the application.
 """
 
 import asyncio

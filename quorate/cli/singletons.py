@@ -49,7 +49,12 @@ def ensure(
     access: Access = ACCESS,
     json: Json = False,
 ) -> None:
-    """Have a singleton run from now on. If it exists, the options replace its conditions."""
+    """Have a singleton run from now on. If it exists, the options replace its conditions.
+
+    A new NAME is text as typed.
+    For another value, use parentheses: (18).
+    A class's `partitioned` counts only if the node that is asked exports the class.
+    """
     from quorate.operations.typed_names import readings  # slow to import, and not needed by other commands
 
     if not name:

@@ -1,4 +1,4 @@
-"""Builds the document of a view from the answers of the nodes. `docs/monitoring.md` lists its fields.
+"""Builds the document of a view from the answers of the nodes. `quorate top --help` lists its fields.
 
 All nodes are asked about themselves. The cluster as a whole is described by the best informed one, so the page survives the
 loss of the node that it was started with.

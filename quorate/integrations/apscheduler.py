@@ -60,6 +60,15 @@ class Scheduler(AsyncIOScheduler):  # type: ignore[misc]  # APScheduler ships no
 
     Every process adds the same jobs, each with an `id`, to a job store of its own. Use `open` and `close` in place of `start` and
     `shutdown`. `misfire_grace_time` is 60 s by default.
+
+    A job begins with its next time if its trigger, start date, time zone, `coalesce` or `misfire_grace_time` has changed. A
+    `start_date` with a fraction of a second is not compared, and a trigger of your own is compared by its `str`. A job
+    counts as removed if it is not added within 60 s of a takeover. Its record stays in the store, so do not generate ids
+    without limit.
+
+    Times that pass during a pause are skipped, even the only time of a `date` job. If the owner's clock is behind the last
+    recorded run, the job waits; `quorate jobs reset` ends the wait. If the owner freezes just before a run, that run may
+    start after later runs.
     """
 
     def __init__(self, name: str, **options: Any) -> None:

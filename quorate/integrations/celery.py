@@ -35,6 +35,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]  # Celery ships no types
     """Sends the tasks of `beat_schedule` while it owns the name. The cluster keeps their last runs, so there is no file.
 
     Its node runs in a thread. Creating it raises `ConfigError`, and its first `tick` what entering `quorate.connect` raises.
+
+    A beat exits if it does not reach the store within 30 s of its start. An owner that cannot reach the broker is not
+    replaced. An entry that came due during a takeover is sent once, unless `beat_cron_starting_deadline` has passed.
+    Pauses, clocks and removed entries are treated as by `quorate.integrations.apscheduler.Scheduler`.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:

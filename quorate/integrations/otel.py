@@ -3,7 +3,7 @@
     async with quorate.Node(...) as node:
         quorate.integrations.otel.instrument(node)
 
-`docs/integrations.md` lists the spans. Between nodes, a trace is "call" or "cast", a W3C `traceparent` and a `tracestate`,
+`instrument` describes the spans. Between nodes, a trace is "call" or "cast", a W3C `traceparent` and a `tracestate`,
 separated by spaces (https://www.w3.org/TR/trace-context/). The library's own traffic has none.
 """
 
@@ -39,6 +39,14 @@ def instrument(node: ProcessNode, tracer_provider: trace.TracerProvider | None =
     """Trace the calls and casts that this node makes and handles from now on. The node need not be open yet.
 
     The default is the global provider, which may also be set later.
+
+    * A server span needs tracing on both nodes. Baggage does not travel.
+    * A call to a plain local process has no span, but goes through the mailbox, which is slower.
+    * A cast within a span has a consumer span in a new trace, linked to the sender's span.
+    * All spans have `rpc.system.name`, `rpc.method` and `quorate.node`. Client spans add `quorate.target`. The others add
+      `quorate.pid`, and for singletons and entities `quorate.name` and `quorate.fence`.
+    * `rpc.method` is a name such as `Ledger/post`, or `_OTHER` for an unknown method. A caller does not know the class, so
+      a client span has `_OTHER`, and `post` in `rpc.method_original`.
     """
     node.set_tracer(_Tracer(node, trace.get_tracer("quorate", tracer_provider=tracer_provider)))
 

@@ -25,6 +25,19 @@ class Pool:
     * `boot_s`: a runner that has not joined after this time is stopped, and its callers get `BootFailed`.
     * `wait_s`, `max_waiting`: how long a caller waits for a slot (`PoolTimeout`), and how many may wait (`PoolFull`).
 
+    Work is spread over the `min` runners. Beyond those, the oldest runner is filled first, so that the others can exit.
+    Work that calls its own pool needs a second slot. If the application exports a `def` function, each runner imports it
+    twice, and once more for each further child process. A cancelled `def` function gets `SystemExit`, and SIGKILL after
+    2 s. A runner without a manager exits when it has been idle for `idle_s`, and alone for `boot_s`.
+
+    `max` counts all versions together. In a full pool, newer calls for other versions wait, so that a runner becomes idle
+    and can be replaced. That begins when a caller's version has no runner, or the caller has waited a quarter of `wait_s`.
+    The `min` runners, and those of a `connect` client, have the version of the manager's node. If the files under a runner
+    are replaced by another version, the runner finishes its work and exits.
+
+    Without `Node(version=...)`, the pool assumes a deploy when the node that started a runner has exited and a newer node
+    has joined. It then replaces the runner. That misses a runner that an old node starts when all new nodes already run.
+
     Raises `ConfigError` for invalid arguments.
     """
 

@@ -107,6 +107,13 @@ class Entities(Generic[S]):
     * A listing is no snapshot. It has each entity once that exists from its beginning to its end, in no particular order.
     * If a partition has not answered for `timeout_s` seconds, a listing goes on with the others, and raises `IncompleteListing` at its end.
       Without a quorum, it raises `NoQuorum`.
+
+    Saved replies to `Ref.once` count as a state, even after they have expired: only a later call with a key removes them. A
+    prefix matches only `str` keys.
+
+    If a `StateStore` lacks `entity_keys`, recording a key costs a write at an entity's first save and at its deletion. A
+    partition stops recording for good when its keys pass 8 KiB, after `quorate accept-states`, or if a version before 0.3.0
+    has written to it. Listings then raise `IncompleteListing`, but `show` and `delete` still work.
     """
 
     def __init__(

@@ -88,7 +88,11 @@ class _Watched:
 
 
 class Groups:
-    """The groups of a cluster, as one node sees them. A group's name is a `Topic`, or any term that can be a name."""
+    """The groups of a cluster, as one node sees them. A group's name is a `Topic`, or any term that can be a name.
+
+    `Missed` does not count messages that are lost with a link, or dropped by a stricter `MailboxLimit`. A watch may not
+    report quick changes, or a short network partition. Two clients do not see each other's processes.
+    """
 
     def __init__(self, node: ProcessNode, replicator: Replicator, tasks: BackgroundTasks) -> None:
         self._node = node

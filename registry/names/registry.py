@@ -91,6 +91,10 @@ class Registry:
     * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
 
     `docs/names.md` says what each operation promises. For `listed` and `contacts`, see `Replicator`.
+
+    By default, the owner of an available name from before a network partition wins against an owner from its first two
+    minutes. Otherwise the node whose name sorts first wins. If the winner exits before `merge` has succeeded, the loser
+    gets the name back.
     """
 
     def __init__(

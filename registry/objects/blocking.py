@@ -178,6 +178,14 @@ class Own:
     """What a plain `def` function gets as `own`: the `name` of its singleton, its `fence`, and its `state`.
 
     `state` is the last checkpoint, of this owner or an earlier one; None if there is none.
+
+    The function's process has the node's environment, directory, `sys.path` and `sys.argv`. Of a script's statements after
+    the start of the node, it runs only imports, definitions and constants. The node warns if a small global that the
+    function reads differs there, but does not notice changes inside objects. To call objects through the result of
+    `quorate.start`, assign that result outside of a `__main__` guard.
+
+    A job whose runs are at most a minute apart keeps its process and its globals until a run fails. Django's connections
+    are closed after each run. In log records, tracebacks and `extra` values that JSON lacks reach the node as text.
     """
 
     def __init__(

@@ -75,6 +75,8 @@ class Durable(Singleton[Any]):
       again from the store.
     * If the class was a `Singleton`, `take_over` gets its last checkpoint once. Copy it into `state` there.
     * If `retire` drops changes of other code, the other calls in progress raise `CalleeExited`. Those with a key are repeated.
+
+    A class that changes from `Durable` back to `Singleton` does not get `state`, which stays in the store.
     """
 
     once_for_s: ClassVar[float] = 86_400.0

@@ -72,6 +72,26 @@ def cron(
     An exception is logged, and the job runs again at its next time. If the clock of a node is set forward, a job may be up to a
     minute late. `node.jobs` lists and steers jobs.
     Raises `ValueError` for an invalid expression or time zone.
+
+    The expression may have `?` for one of the days, as in Quartz; then name the weekdays, because Quartz numbers them
+    differently. If neither day field begins with `*`, a day must match either field. `@reboot` and years are refused. A
+    warning is logged if a sixth field looks as if it was meant to come last, or if a step exceeds its field.
+
+    If neither the minute nor the hour begins with `*`, a time that daylight saving skips runs at the change, and a repeated
+    time runs once. Other jobs run whenever the clock shows a matching time.
+
+    An interrupted run is repeated immediately, and then after 10 s, 1 minute and 5 minutes. An attempt that a planned move
+    cancels does not count. `timeout_s` cannot cancel a thread.
+
+    A job with `missed="skip"` and a period under 10 s (5 minutes in a partitioned singleton) records only one run in each
+    such span, and changes of its result. The metrics count all its runs.
+
+    If the owner's clock is behind the last recorded run by up to an hour (a minute with `missed="skip"`), the job waits. If
+    the clock is further behind, the job follows the clock, and may run again for recorded times unless `repeat=False`.
+
+    A job that returns after a deploy without it skips its missed times. If its function or class was gone, this needs its
+    last node to have run without it for 10 s, under the same name. Otherwise the gap counts as an outage. While nodes with
+    different schedules own a job in turn, each change of the owner drops the missed times.
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')

@@ -168,6 +168,18 @@ class Singleton(GenServer, Generic[State]):
     `hand_over` and `terminate` of a subclass must have no external effects, because the next owner may be acting
     already when they run. Effects elsewhere should carry `fence`, so that the receiver can refuse a lower one.
 
+    Hooks and methods may run in different tasks. So open a client that keeps an anyio task group in `run`, not in
+    `take_over`. If you set a task factory on the event loop, do so before the first singleton starts. Monitor processes of
+    other nodes instead of linking to them, because a lost link crashes the singleton.
+
+    In a planned move, the next owner waits for `terminate`, for up to `exit_deadline_s` or the time of a drain.
+    A move waits for replies that
+    `caller.later()` has deferred only in entities and partitioned singletons.
+
+    `partitioned` does not apply to singletons that are created with `where`, `apart` or `pin`. Remove partitioned
+    singletons before the last node stops exporting their class, or their names stay taken. Messages to a paused partitioned
+    singleton wait on its owner's node, and are lost if that node dies.
+
     When not to use it: for state that several nodes may serve concurrently, or that must outlive the cluster
     without checkpoints.
     """
@@ -258,6 +270,12 @@ class Singleton(GenServer, Generic[State]):
 
         A class that does not define this method starts without its stored state, which is logged. Then the result of `hand_over`
         does not replace that state.
+
+        The delay after a failure is 0.1 to 5 s, or up to 30 s in a partitioned singleton.
+        After three failures on one node, a singleton
+        that is not partitioned avoids that node for 2 minutes to an hour. After ten minutes and a failure on every node, it
+        is tried every one to ten minutes. It is tried immediately after `resume`, a move, or the start of a node that can
+        run it.
         """
         if state is not None and type(self).take_over is Singleton.take_over:
             self.__dict__["_quorate_hands_over"] = False
@@ -281,10 +299,19 @@ class Singleton(GenServer, Generic[State]):
         The result replaces the last checkpoint, and None deletes it. If a class does not define this method, its last
         checkpoint stands. So it does if this raises.
 
-        No message is in progress: those that took too long were cancelled (after 30 s; after 5 s if the node
-        stops; immediately if it has lost its session). After that, the state may have half of a message's changes. So
+        No message is in progress: those that took too long were cancelled (after 30 s; at the end of a drain; after 5 s if
+        the node closes without a drain; immediately if it has lost its session).
+        After that, the state may have half of a message's changes. So
         it goes only to `reconcile`, and the last checkpoint stands. `@reentrant` calls, jobs and `run` do not count as messages here:
         they run beside other messages, so they have to leave the state whole at each `await`.
+
+        Time spent waiting for other objects does not count towards this method's deadline, so blocking the event loop here
+        can delay a stop by minutes. If this method fails for an idle entity, the entity keeps running.
+
+        A state that is too large for a checkpoint is sent in parts, and the move is called off if no part arrives for 10 s.
+        The old owner keeps its copy until the new owner has the state on disk, or in memory if it has no data directory. If
+        the new owner's node dies, or the singleton is paused, the state stays on that node as a parked state does. A state
+        that is too large even for a move keeps its singleton in place, which `status()` shows in `cannot_move`.
         """
         return None
 
@@ -295,6 +322,13 @@ class Singleton(GenServer, Generic[State]):
         state is offered again later. When it returns, the parked state is deleted, so make a checkpoint of
         the merged state before. A checkpoint that is made here counts as containing the parked state, so
         merge first.
+
+        A state cannot be merged if this method raises five times, or if two owners may have merged it and their common base
+        is unknown. A singleton then writes the state to a file, which the log names. An entity or a partitioned singleton
+        leaves the state in the store for the next owner in the first case, and only logs it in the second. Its parked state
+        and the base may have 1 MiB together.
+
+        The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
         """
         if self._quorate_keeper is not None and parked.state is not None:
             self._quorate_keeper.dropped(parked)
@@ -306,6 +340,9 @@ class Singleton(GenServer, Generic[State]):
         If a call replies only after this has returned, its effect on the state is never lost. Raises
         `ClaimLost` (another owner may be acting; nothing was stored), `NoQuorum` (nothing was stored),
         `OutcomeUnknown`, `EncodeError`, `TooLarge` (1 MiB).
+
+        In `terminate`, this method and `retire` raise `ClaimLost` if the state may be incomplete: after a failed
+        `take_over` or `reconcile`, after an interrupted message, or before a restart with a parked state.
         """
         await self._quorate_host("make checkpoints").checkpoint(
             self.fence, marked(self, state), _MERGED.get()
@@ -336,6 +373,16 @@ class Singleton(GenServer, Generic[State]):
 
         A start only makes sure of a reminder. So in `take_over`, and until the first message, an earlier reminder that is due is still
         delivered, and a periodic one that is set again unchanged keeps its time.
+
+        * If the method raises, it is repeated after 0.1 to 60 s, without limit. Each delivery costs two writes to the
+          store.
+        * A reminder that was given up stays as "failed" until it is set or cancelled, and `list_reminders` leaves it out. A
+          periodic reminder then gets single attempts, at least ten minutes apart.
+        * A reminder is handled in turn with messages, even if its method is `@reentrant`. If the class lacks the method, an
+          error is logged, and the reminder waits for a version that has it.
+        * A periodic reminder runs once for all times that it has missed, and skips the times that pass while it runs.
+        * A reminder that cancels or replaces itself is still repeated if that delivery is interrupted.
+        * A clock that was ahead delays a reminder by at most its `after_s` or `every_s` on each owner.
 
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
         """

@@ -166,6 +166,8 @@ class StoredState:
 
     Assignments raise `EncodeError` and `TooLarge` for what cannot be stored, `ValueError` for the view of a table that has just been
     replaced, and `RuntimeError` after `hand_over`.
+
+    For `in` and `get`, an empty table does not exist. The tables in `dict(state)` are views, but a reply is always a copy.
     """
 
     def __init__(

@@ -61,7 +61,7 @@ class StateStore(Protocol):
     After any other exception, the call is made again with a higher fence, so it may or may not have had its effect.
 
     A store may also have this method, which returns the keys for which `load` would return any part, in any order. Without it, the
-    coordination store records the keys of entities for `Node.entities`, within limits: see `docs/entities.md`.
+    coordination store records the keys of entities for `Node.entities`, within limits: see `Entities`.
 
         async def entity_keys(self, owner: bytes) -> Iterable[bytes]: ...
 
@@ -75,6 +75,8 @@ class StateStore(Protocol):
 
     Neither method is used if `__getattr__` supplies it, or if it is inherited by a class that overrides `save` (for `entity_keys`, also
     `load`). Such a class has to define it again.
+
+    If the database loses writes between a call of `fence` and the following `save`, the loss goes unnoticed.
     """
 
     @property

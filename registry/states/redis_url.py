@@ -1,6 +1,10 @@
 """Translates the URL of a Redis or Valkey, as hosting services and other libraries write it, to one for redis-py.
 
 An error names the parameter and never a value, because a malformed URL can have its password anywhere.
+
+Celery's `redis+socket://` names a socket, and `ssl=true` or `tls=true` means `rediss://`. `ssl_cert_reqs` is `none`,
+`optional` or `required`. Parameters that tune other clients, such as `decode_responses`, are ignored. Unknown parameters
+are refused.
 """
 
 import logging

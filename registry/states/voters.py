@@ -8,6 +8,9 @@ Invariants:
 * An acknowledged change is in the journal, or was in the replicas of a majority of the voters when the floor passed it.
 * A read takes rows only from whole replicas of this cluster that are at or above the floor, and replays the journal on them.
   So whatever happens to voters and their disks, it returns every acknowledged change, or raises.
+
+Writes wait once the journal is full. The automatic replacement of a lost voter does not check that a current replica
+remains. A cluster that has lost all current replicas cannot use this store again, and changes of its voters need `--force`.
 """
 
 import asyncio

@@ -1,6 +1,13 @@
 """Reads the URL of a PostgreSQL database, as libpq, hosting services and other libraries write it.
 
 An error names the parameter and never a value, because a malformed URL can have its password anywhere.
+
+* What stands before the `?` overrides the query, with a warning. A host there also settles the port. A lone `/` means the
+  database with the user's name.
+* `currentSchema` and `options=-csearch_path=` mean `search_path`. Each of several hosts gets 5 s, or `connect_timeout`.
+* `pgbouncer=true` skips the detection of a pooler. Through a pooler, a node can notice a change up to 0.35 s later.
+* Settings of the server are sent at the login, and PgBouncer refuses most. Parameters that tune other clients are ignored.
+* `states` follows a `SET search_path` or `SET ROLE` on a pooler's connection. `store` never does, and logs a warning.
 """
 
 import logging

@@ -1,4 +1,17 @@
-"""The file of `--attach`: the nodes of a cluster, and the shell commands (hooks) that act on them."""
+"""The file of `--attach`: the nodes of a cluster, and the shell commands (hooks) that act on them.
+
+`docs/testing.md` has an example, and the hooks for kills, pauses and partitions. Further rules:
+
+* `link-loss` needs the hooks `loss` (with `{percent}`), `mend` and `dropped`.
+* `link-latency` needs `delay` (with `{delay_ms}` and `{jitter_ms}`), and `link-bandwidth` needs `bandwidth` (with
+  `{bytes_per_s}`). `mend` undoes them, and `delayed` prints a growing counter. These hooks are tested only with stand-ins.
+* Hooks run with `sh` in the file's folder. `{node}`, `{host}`, `{port}` and the node's own keys are replaced without
+  quoting. A link's hooks act in one direction, towards `{to_node}`. The output of `logs` goes into the report.
+* `kill` and `stop` must return after the exit. A hook that undoes a fault must succeed if there is nothing to undo.
+* A hook that fails, or outlasts `timeout_s` (90), makes the verdict unknown.
+* If the harness is killed, the next run undoes its faults, from `$XDG_STATE_HOME/quorate`.
+* With TLS, the certificate must name `client@` and the clients' host.
+"""
 
 import re
 import tomllib

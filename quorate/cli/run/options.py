@@ -96,6 +96,10 @@ def run(
     """Run a workload on real processes of this computer under faults, and check what its clients saw.
 
     Exit codes: 0 valid, 1 invalid, 2 unknown, 254 the run could not begin, 130 Ctrl-C.
+
+    --report moves the last report to DIR/previous.
+    With --node-command or a database, there are no rot, directory and voter faults.
+    A real pause can fall between any two instructions, so the checker of fences tolerates one effect after a lease has expired.
     """
     from quorate.jepsen_like.real import require_posix
 

@@ -1,8 +1,8 @@
 """Compares this library's supervisors with Erlang/OTP's own `supervisor`, scenario by scenario.
 
 The test compares the order of starts and stops, why each child stops, the tables of children and their
-counts, the replies to calls, and the exit reason of each supervisor. Intended differences are listed in a
-table of `docs/processes.md`. The scenarios avoid them, or `comparable` and the words of `supervisor_stage.py`
+counts, the replies to calls, and the exit reason of each supervisor. Intended differences are listed in the
+docstring of `Supervisor`. The scenarios avoid them, or `comparable` and the words of `supervisor_stage.py`
 even them out. Also left out are coroutines as children, because their first line runs after their start, and
 a limited time for a nested supervisor to stop, because OTP warns of it.
 """
