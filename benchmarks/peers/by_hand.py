@@ -1,4 +1,4 @@
-"""One loop for many workers, written by hand. None of these ways stops an owner that has lost its claim."""
+"""One loop for many workers, without Quorate. None of these ways stops an owner that has lost its claim."""
 
 import asyncio
 import fcntl

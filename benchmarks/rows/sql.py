@@ -209,7 +209,7 @@ def rows() -> list[Row]:
             _takeover_figures("PostgreSQL", 3.5),
             "Three workers with `quorate.start`, default settings and one `async def` loop. A takeover ends at the loop's first tick in "
             "another worker. A plain `def` also needs the start of its interpreter. The lock and the lease row are "
-            "[written by hand](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
+            "[minimal implementations](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
             partial(_takeovers, how=compete),
             {name: partial(_takeovers, how=how) for name, how in peers.items()},
             rounds=2,
