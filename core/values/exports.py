@@ -67,6 +67,7 @@ class Exports:
         self._registered: dict[type, RegisteredType[Any]] = {}
         self._has_pool = False
         self._renamed: dict[str, type] = {}  # see `follow_renames`
+        self._reused: set[str] = set()  # names that a renamed type had, and another one has
         self._versions: Sequence[Collection[str]] = ()
         self._by_class_part: dict[str, set[type]] | None = None  # made at its first use
 
@@ -82,7 +83,8 @@ class Exports:
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
         that were created under them. Nodes may have different versions of a dataclass: the receiver ignores unknown
-        fields, and uses the defaults of missing ones. A type that was only moved to another module needs no `formerly`.
+        fields, and uses the defaults of missing ones. A type that was only moved to another module needs no `formerly`,
+        as long as it has all fields of the stored values.
 
         Raises `ConfigError` if the object cannot be exported, or if another one has the name.
         """
@@ -155,12 +157,19 @@ class Exports:
     ) -> None:
         """Accept the `synonyms` of exported types. `versions` has the type names of programs: two in one are different types."""
         self._renamed, self._versions, self._by_class_part = {}, versions, None
+        self._reused = set()
         for name, group in synonyms.items():
             kinds = {
                 kind for kind in map(self._things.get, group) if isinstance(kind, type) and not runs_as(kind)
             }
             if (kind := self._the_one(name, kinds)) is not None:
                 self._renamed[name] = kind
+            elif len(kinds) > 1:
+                self._reused.add(name)
+
+    def is_guess(self, name: str) -> bool:
+        """Whether values with this name may be of another type than its `message_type`."""
+        return name not in self._things or name in self._reused
 
     def _moved(self, name: str) -> type | None:
         """The only exported type that has this name, but for its module."""
@@ -247,6 +256,11 @@ def default_name(thing: object) -> str:
     """
     if isinstance(thing, type) and "_quorate_name" in vars(thing):
         return str(vars(thing)["_quorate_name"])
+    return python_path(thing)
+
+
+def python_path(thing: object) -> str:
+    """The module and the qualified name of an object."""
     return f"{name_of_module(getattr(thing, '__module__', ''))}.{getattr(thing, '__qualname__', '')}"
 
 

@@ -51,6 +51,8 @@ class MessageTypes(Protocol):
 
     def message_type(self, name: str) -> type | None: ...
 
+    def is_guess(self, name: str) -> bool: ...
+
     def class_named(self, name: str) -> type | None: ...
 
     def registration(self, kind: type) -> RegisteredType[Any] | None: ...
@@ -64,6 +66,9 @@ class NoMessages:
 
     def message_type(self, name: str) -> type | None:
         return None
+
+    def is_guess(self, name: str) -> bool:
+        return False
 
     def class_named(self, name: str) -> type | None:
         return None

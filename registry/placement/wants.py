@@ -105,7 +105,7 @@ class Wants:
         self, key: bytes, known: SingletonSpec, kind: type | str, timeout_s: float | None
     ) -> None:
         """Let a renamed class have a singleton. If starts have failed for lack of the old class, wait for the next one."""
-        if (why := await self._renames.why_not_adopted(key, known, kind)) is not None:
+        if (why := await self._renames.why_not_adopted(known, kind)) is not None:
             name = kind if isinstance(kind, str) else self._node.exports.known_as(kind)
             raise SingletonConflict(
                 f"the singleton {known.key!r} is a {known.kind}, not a {name}; nothing was changed. That does not count as a "

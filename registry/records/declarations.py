@@ -1,26 +1,33 @@
-"""What one version of a program exports, and which of its types were renamed since an earlier version. Pure.
+"""What one version of a program exports, and which of its classes and types were renamed since an earlier version. Pure.
 
-A type counts as renamed if one deploy takes its name away, and brings exactly one type that is like it. That is one with the
-same class name in another module, or else one with the same fields. Two names that any version has together are two types.
+A name counts as renamed if a deploy takes it away, and brings exactly one that is like it. Classes are alike if they have the
+same code. Types are alike if they have the same fields; one that keeps its class name may also gain fields.
+A declaration is an earlier version of a program only if the program still has all of its classes, loops and named jobs.
 """
 
+import inspect
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from hashlib import blake2b
+from types import CodeType
+from typing import Any, cast
 
 from quorate.core import DecodeError, Exports, pack, unpack
-from quorate.core.values.exports import LIBRARY, class_part, runs_as
+from quorate.core.values.exports import LIBRARY, class_part, python_path, runs_as
 from quorate.core.values.message_types import field_names_of
 
 VERSION = 1
+UNNAMED, NAMED, FUNCTION = "class", "named", "function"
 Pair = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """By exported name: the public methods of each singleton class, and the sort and the fields of each type.
+    """By exported name: the sort and a digest of the code of each singleton class, and the sort and the fields of each type.
 
-    A loop or a job is among the `classes`, under the `repr` of its singleton's name.
+    A loop or a job is among the `classes`, under the `repr` of its singleton's name, with its exported name for a digest.
+    The entry of a job without a given name is empty.
     """
 
     classes: Mapping[str, Sequence[str]]
@@ -34,12 +41,19 @@ class Declaration:
             if not isinstance(kind, type) or kind.__module__.startswith(LIBRARY):
                 continue
             if (given := given_name(kind)) is not None:
-                classes[repr(given)] = []
+                classes[repr(given)] = [FUNCTION, exports.name_of(kind)] if given != python_path(kind) else []
             elif hasattr(kind, "_quorate_jobs"):
-                classes[exports.name_of(kind)] = methods_of(kind)
+                name = exports.name_of(kind)
+                is_named = name != python_path(kind) or "_quorate_name" in vars(kind)
+                classes[name] = [NAMED if is_named else UNNAMED, _code_of(kind)]
             elif runs_as(kind) is None:
                 types[exports.name_of(kind)] = ["registered"] if exports.registration(kind) else _shape(kind)
         return cls(classes, types)
+
+    def key(self) -> bytes:
+        """Versions that differ only in code have one key, so frequent deploys do not displace other programs."""
+        names = Declaration(dict.fromkeys(self.classes, ()), self.types)
+        return blake2b(names.encode(), digest_size=16).digest()
 
     def encode(self) -> bytes:
         return pack(
@@ -63,14 +77,52 @@ def given_name(kind: object) -> object:
     return getattr(kind, "_quorate_only_one", None)
 
 
-def methods_of(kind: type) -> list[str]:
-    return sorted({name.partition(" ")[0] for name in vars(kind)["_quorate_methods"]} & set(dir(kind)))
+def _code_of(kind: type) -> str:
+    """A digest of the methods and constants of a class and its bases. Another version of Python may give another one."""
+    members = [
+        (_unless_class(name), _outline(member))
+        for base in kind.__mro__[:-1]
+        if not base.__module__.startswith(LIBRARY)
+        for name, member in vars(base).items()
+        if inspect.isfunction(member) or not name.startswith(("__", "_quorate", "state_types"))
+    ]
+    return blake2b(ascii(members).encode(), digest_size=16).hexdigest()
+
+
+def _outline(part: object) -> object:
+    """Code or a constant, without line numbers and the names of classes."""
+    if inspect.isfunction(part) or isinstance(part, staticmethod | classmethod):
+        part = getattr(inspect.unwrap(cast(Any, part)), "__code__", None)
+    if isinstance(part, CodeType):
+        return part.co_code, _outline(part.co_consts), list(map(_unless_class, part.co_names))
+    if isinstance(part, tuple):
+        return list(map(_outline, part))
+    return part if isinstance(part, str | bytes | int | float) else None
+
+
+def _unless_class(name: str) -> str:
+    return "" if name.lstrip("_")[:1].isupper() and not name.isupper() else name
 
 
 def _shape(kind: type) -> list[str]:
     if issubclass(kind, Enum):
         return ["enum", *sorted(kind.__members__)]
     return ["error"] if issubclass(kind, Exception) else ["fields", *sorted(field_names_of(kind) or ())]
+
+
+def renamed_classes(before: Declaration, present: Declaration, claimed: Collection[str]) -> list[Pair] | None:
+    """Former and present names, or None if `before` is another program. `claimed` names have a class already."""
+    gone = {
+        name: parts
+        for name, parts in before.classes.items()
+        if parts and name not in present.classes and name not in claimed
+    }
+    if any(parts[0] != UNNAMED for parts in gone.values()):
+        return None
+    new = {name: parts for name, parts in present.classes.items() if parts and name not in before.classes}
+    pairs = _take_alike(gone, new, lambda name, parts: (class_part(name), parts[-1]))
+    pairs += _take_alike(gone, new, lambda _, parts: parts[-1])
+    return None if gone else pairs
 
 
 def renamed_types(
@@ -84,15 +136,29 @@ def renamed_types(
         }
         new = {name: shape for name, shape in present.types.items() if name not in before.types}
         for former, name in _matches(gone, new, lambda name, shape: (class_part(name), shape[0])):
-            pairs.append((former, name))
-            del gone[former], new[name]
-        for former, name in _matches(gone, new, lambda _, shape: tuple(shape)):
+            if set(gone[former]) <= set(new[name]):
+                pairs.append((former, name))
+                del gone[former], new[name]
+        nested = _take_alike(gone, new, lambda name, shape: (name.rpartition(".")[2], *shape))
+        for former, name in nested + _matches(gone, new, lambda _, shape: tuple(shape)):
             replaced = all(former in one.types or name in one.types for one in earlier[number:])
-            if replaced and len(gone[former]) > 1:
+            if replaced and len(before.types[former]) > 1:
                 pairs.append((former, name))
     return [
         pair for pair in dict.fromkeys(pairs) if not any(set(pair) <= one.types.keys() for one in earlier)
     ]
+
+
+def _take_alike(
+    gone: dict[str, Sequence[str]],
+    new: dict[str, Sequence[str]],
+    likeness: Callable[[str, Sequence[str]], Hashable],
+) -> list[Pair]:
+    """Remove and return the `_matches`."""
+    pairs = _matches(gone, new, likeness)
+    for former, name in pairs:
+        del gone[former], new[name]
+    return pairs
 
 
 def _matches(

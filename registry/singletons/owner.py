@@ -318,6 +318,8 @@ class ShardOwner:
         if kind is None:
             spec = site.directory.wants.get(self.name)
             text = f"the class of the singleton {self.term!r} is not exported on {site.node.name}"
+            if spec is not None and site.runnable(spec.kind) is not None:
+                text = f"{self.term!r} is left over (use `quorate remove`), because its function now runs under another name"
             self.inbox.gained(own.fence, None)
             self._count_failure(NotASingleton(f"{text}: {spec.kind if spec is not None else 'nothing'}"))
             self._tell(self.machine.exited, own.fence)

@@ -180,7 +180,7 @@ class Parts:
             self._exported.clear()
         if opened:
             self._has_joined.set()
-            self._renames.look(records=self._declares)
+            self._renames.look(self._clock.monotonic(), records=self._declares)
             self.transport.submit(self.record.write)
 
     def _report_lost(self) -> None:
@@ -218,7 +218,7 @@ class Parts:
         self._due = now + TICK_S
         self._tick_timer = self._clock.call_later(TICK_S, self._tick, get)
         self.directory.tick(self._clock.monotonic())
-        self._renames.look(records=self._declares)
+        self._renames.look(self._clock.monotonic(), records=self._declares)
         self.transport.submit(self.host.tick)
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)

@@ -123,6 +123,10 @@ def test_old_and_new_nodes_serve_each_other_and_a_second_rename_can_be_rolled_ba
         stage.export(nodes=[SECOND])
         await stage.start(SECOND)
         assert await order(stage) == {1}
+        await stage.tell("read")
+        await stage.sim.stop(FIRST)  # the rename is recorded when no node has the old classes
+        await stage.sim.run_for(2)
+        await stage.start(FIRST)
         for worker, callers in ((SECOND, new), (FIRST, old)):
             await stage.tell("read", subjects=callers)
             await stage.sim.run_for(1)
@@ -167,8 +171,8 @@ def singletons(**classes):
 @pytest.mark.parametrize(
     ("classes", "why"),
     [
-        ({"x": ("Mailer", Unrelated)}, "methods differ"),
-        ({"x": ("Left", Probe), "y": ("Right", Probe)}, "may belong to shop.Right"),
+        ({"x": ("Mailer", Unrelated)}, "code unchanged"),
+        ({"x": ("Left", Probe), "y": ("Right", Probe)}, "code unchanged"),
         ({"x": ("Left", Probe), "y": ("Old", Probe)}, "still in use"),
         ({"x": ("New", Probe)}, None),
     ],

@@ -47,7 +47,6 @@ class _Message:
     kind: type
     names: frozenset[str] | None  # None: it takes any field
     is_model: bool
-    is_moved: bool  # only its class name matches, so no field may be dropped
     warned: bool = False
 
 
@@ -273,9 +272,8 @@ class Decoder:
             if kind is None or names is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
-            is_moved = self._messages.class_named(name) is None
-            message = _Message(kind, None if is_open else frozenset(names), is_model(kind), is_moved)
-            if is_moved:  # a peer could send any number of such names
+            message = _Message(kind, None if is_open else frozenset(names), is_model(kind))
+            if self._messages.class_named(name) is None:  # a peer could send any number of such names
                 return message
             self._message_types[name] = message
         return self._message_types[name]
@@ -289,15 +287,18 @@ class Decoder:
         if message is None:
             return self._not_exported("message type", name)
         if message.names is not None and not message.names.issuperset(fields):
-            if message.is_moved:
-                return self._not_exported("message type", name)
+            if self._messages.is_guess(name):
+                return self._unknown(
+                    f"a value of {name[:200]!r} has fields that {message.kind.__qualname__} lacks. Export the type that "
+                    f"should read it with formerly=[{name[:200]!r}], and any other type under another name"
+                )
             fields = _known_fields(name, message, message.names, fields)
         try:
             if message.is_model:
                 return create_model(message.kind, fields, unset=body[2] if len(body) > 2 else [])
             return message.kind(**fields)
         except Exception as error:  # the user's __post_init__ may raise anything
-            if message.is_moved:
+            if self._messages.class_named(name) is None:
                 return self._not_exported("message type", name)
             raise DecodeError(f"cannot create {name!r} from the received fields: {explain(error)}") from error
 
