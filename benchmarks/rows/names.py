@@ -72,9 +72,9 @@ def rows() -> list[Row]:
         Row(
             "register",
             [Figure("Start a server and register it, 64 clients", "/s", Target(least=2.5))],
-            "Three voters. The clients are tasks on those nodes, a third on each. Each starts a server and registers it. "
+            "Three voters. The clients are tasks on those nodes, a third on each. Each client starts a server and registers it. "
             "etcd has three members. Its clients run in one more "
-            "process, a third of them on one connection to each member. They only create a key with a lease, if it is absent.",
+            "process, a third of them on one connection to each member. These clients only create a key with a lease, if it is absent.",
             partial(_ours, work=register, clients=64),
             etcd.clients("register", 64),
         ),

@@ -187,7 +187,7 @@ def rows() -> list[Row]:
         Row(
             "many-entities",
             [Figure(f"`Durable` writes among {10 * ENTITIES:,} running entities", "/s"), MEMORY],
-            "As `durable`, but each client goes round its share of all entities, which all run. Memory is that of the largest node.",
+            "As `durable`, but each client calls its share of the entities in turn. All entities run. Memory is that of the largest node.",
             *_tenfold(_entities, ENTITIES),
         ),
         Row(

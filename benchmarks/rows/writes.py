@@ -148,7 +148,7 @@ def rows() -> list[Row]:
             [Figure("`Durable` writes, 64 clients", "/s", Target(least=1.5))],
             "Three voters. The clients are tasks on those nodes, a third on each, and each adds to an entity of its own by "
             "`node.entity(...).call`. Entities are placed by their keys, so about two calls in three go to another node. The peer's "
-            "clients are tasks in three processes with uvloop and asyncpg. Each has its own row, its own connection and a prepared "
+            "clients are tasks in three processes with uvloop and asyncpg. Each client has its own row, its own connection and a prepared "
             "`UPDATE ... RETURNING`, without `BEGIN` or a pool. PostgreSQL is one server that syncs each commit, without a standby.",
             partial(_durable, clients=64),
             {peer: partial(_updates, clients=64)},
@@ -163,7 +163,7 @@ def rows() -> list[Row]:
         Row(
             "durable-one",
             [Figure("`Durable` writes, 1 client", "/s", Target(least=0.5))],
-            "As `durable`. The client runs on a follower, and goes round the 64 entities or rows.",
+            "As `durable`. The client runs on a follower, and writes to the 64 entities or rows in turn.",
             partial(_durable, clients=1),
             {peer: partial(_updates, clients=1)},
         ),
