@@ -14,7 +14,6 @@ import importlib as _importlib
 from typing import TYPE_CHECKING
 
 from . import aliases as _aliases
-from .release import VERSION as _VERSION
 
 if TYPE_CHECKING:
     from quorate.consensus import (
@@ -200,7 +199,7 @@ if TYPE_CHECKING:
     from .presets import Preset
     from .topology import NodeInfo, Topology
 
-__version__ = _VERSION
+__version__: str
 
 __all__ = [
     "EVENT_TIMEOUT",
@@ -449,6 +448,8 @@ else:  # with these, type checkers would accept any misspelt name
         if name == "sim_test":
             _load("Node")
             value = _importlib.import_module("quorate.jepsen_like.testing.decorator").sim_test
+        elif name == "__version__":
+            value = _importlib.import_module("quorate.release").VERSION
         elif name in __all__ or name in _SUBMODULES:
             value = _load(name)
         else:
@@ -457,7 +458,7 @@ else:  # with these, type checkers would accept any misspelt name
         return value
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *_CURRENT, *_SUBMODULES})
+        return sorted({*globals(), *_CURRENT, *_SUBMODULES, "__version__"})
 
 
 def _load(name: str) -> object:
