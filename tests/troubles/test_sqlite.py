@@ -153,6 +153,20 @@ def test_a_current_backup_takes_the_place_of_the_file_under_a_node(user, how, co
     run(main())
 
 
+def test_an_earlier_plain_copy_is_written_over_the_file_under_a_node(user):
+    async def main():
+        await user.check()
+        backup = shutil.copy(user.file, user.root / "backup.db")
+        await user.check()
+        async with user.written() as node:
+            await shell("dd", f"if={backup}", f"of={user.file}", "bs=16M", "conv=notrunc", "status=none")
+            await user.given_up(node)
+        assert await elsewhere(user.file, dump) == await elsewhere(backup, dump)
+
+    dump = "print(*c.iterdump())"
+    run(main())
+
+
 def test_the_writes_in_a_deleted_wal_are_saved(user):
     async def main():
         async with user.written() as node:

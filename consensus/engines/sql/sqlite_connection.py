@@ -173,19 +173,20 @@ class SqliteConnection:
             try:
                 with self.in_use:
                     return self._attempt(work)
-            except OSError as error:
-                if error.errno is None:  # `work` has raised it
-                    raise
-                lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
-                text = f"{error.strerror}: {error.filename or self._path}"
-                raise DatabaseProblem(text, in_doubt=self._database is not None, lasting=lasting) from error
             except _Occupied as problem:
                 if time.monotonic() > until:
                     raise DatabaseProblem(str(problem)) from None
                 time.sleep(RETRY_S)
+            except OSError as error:
+                if error.errno is None:  # it is not from the operating system
+                    raise
+                lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
+                text = f"{error.strerror}: {error.filename or self._path}"
+                raise DatabaseProblem(text, in_doubt=self._database is not None, lasting=lasting) from error
 
     def _attempt(self, work: Work[T]) -> T:
-        if self._database is None:
+        # A write may begin the -wal anew, and a change of the file would then pass for a checkpoint.
+        if self._database is None or self._hold.is_modified():
             self._require_same_files()
         try:
             with self._database or self._connect() as database:
@@ -250,10 +251,11 @@ class SqliteConnection:
         if (database := self._database) is None:
             return
         before, self._changes = self._changes, database.total_changes
-        if self._changes != before and self._hold.wal_bytes > WAL_BYTES:
+        if self._changes != before and (self._hold.wal_bytes > WAL_BYTES or self._hold.needs_checkpoint()):
             with closing(self._open()) as reader:
                 reader.executescript("BEGIN; PRAGMA schema_version")
                 database.execute("PRAGMA main.wal_checkpoint(FULL)").fetchall()
+            self._check_files()
 
     def _require_same_files(self, *, in_doubt: bool = False) -> None:
         self._check_files()

@@ -18,6 +18,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from .sqlite_content import FileContent, has_rollback_mode
+
 if sys.platform != "win32":
     import fcntl
 
@@ -28,9 +30,6 @@ _FLOCK = struct.Struct("hhqqi4x")
 # The offset and the length of SQLite's locks (https://sqlite.org/walformat.html). The last two are in the -shm.
 SHARED_BYTES, IN_USE_BYTES, WRITER_BYTES = (0x40000002, 510), (128, 1), (120, 1)
 SPAN = 1 << 28  # of the offsets in the folder for one name
-HEADER_BYTES = 100
-_MODE, _SCHEMA_VERSION = slice(18, 20), slice(40, 44)  # in the header (https://sqlite.org/fileformat.html)
-_WAL, _ROLLBACK = b"\2\2", b"\1\1"
 
 # Closing a descriptor would cost the other connections of this process their locks. So it is kept while there is a -wal.
 _SPARE: dict[int, Path] = {}
@@ -43,10 +42,11 @@ class FileHold:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._wal, self._shm = Path(f"{path}-wal"), Path(f"{path}-shm")
+        self._aside = Path(f"{path}-wal.replaced")
         self._descriptors: dict[Path, int] = {}
         self._folder: int | None = None
         self._wal_inodes = (0, 0)  # of the -wal and the -shm, while the connection has them open
-        self._header = b""  # when the file was last found intact
+        self._content = FileContent(path)
         self.inode = 0
         self.wal_bytes = 0
 
@@ -71,7 +71,8 @@ class FileHold:
     def has_foreign_wal(self) -> bool:
         """Whether there is a -wal, although the file has never had one. SQLite would apply it, and corrupt the file."""
         with suppress(FileNotFoundError):
-            return self._wal.stat().st_size > 0 and self._read_header()[_MODE] == _ROLLBACK
+            file = self._descriptors.get(self._path)
+            return self._wal.stat().st_size > 0 and file is not None and has_rollback_mode(file)
         return False
 
     def take_wal(self) -> None:
@@ -84,15 +85,25 @@ class FileHold:
             for path, inode in zip((self._wal, self._shm), inodes, strict=True):
                 _share(self._folder, _offset_of(path, inode), 1)
 
+    def is_modified(self) -> bool:
+        """Whether anything has written to the file since `why_lost`, which takes longer than this."""
+        file = self._descriptors.get(self._path)
+        return file is not None and self._content.is_modified(os.fstat(file))
+
+    def needs_checkpoint(self) -> bool:
+        """Whether only after a checkpoint the hold can tell again if the file is overwritten."""
+        return self._shm in self._descriptors and not self._content.has_sample
+
     def why_lost(self) -> str:
         """What has happened to the files, or ""."""
         if not self.inode:
             return ""
-        if _inode_of(self._path) != self.inode:
+        if (now := _stat_of(self._path)) is None or now.st_ino != self.inode:
             return "the file was deleted, moved or replaced"
-        if self._is_overwritten_by(header := self._read_header()):
+        if (file := self._descriptors.get(self._path)) is not None:
+            self._content.look(file, self._descriptors.get(self._shm), now)
+        if self._is_overwritten():
             return "the file was overwritten"
-        self._header = header or self._header
         if not any(self._wal_inodes):
             return ""
         with suppress(FileNotFoundError):
@@ -117,19 +128,21 @@ class FileHold:
             wal = self._wal.stat()
             if wal.st_size and wal.st_ino != self._wal_inodes[0] and _inode_of(self._path) == self.inode:
                 return False  # another program has continued the file
-        return not self._is_overwritten_by(self._read_header())
+        if _inode_of(self._path) == self.inode and _inode_of(self._aside) == self._wal_inodes[0]:
+            return False  # another hold has found the file overwritten
+        return not self._content.overwritten
 
     def set_wal_aside(self) -> None:
         """If another database has the file's name, keep the next process from applying this -wal to it."""
-        if not self._header or _inode_of(self._wal) != self._wal_inodes[0]:
+        if not self._descriptors or _inode_of(self._wal) != self._wal_inodes[0]:
             return
         if _inode_of(self._path) == self.inode:
-            other = self._is_overwritten_by(header := self._read_header())
+            other = self._is_overwritten()
         else:
             with self._path.open("rb") as file:
-                other = (header := file.read(HEADER_BYTES)) != self._header  # a plain copy needs the -wal
-        if header and other:
-            aside = self._wal.replace(f"{self._wal}.replaced")
+                other = self._content.differs_from(file.fileno())  # a plain copy needs the -wal
+        if other:
+            aside = self._wal.replace(self._aside)
             log.warning(
                 "%s was replaced, so the -wal of the earlier file was renamed to %s", self._path, aside
             )
@@ -139,6 +152,7 @@ class FileHold:
     def release_wal(self) -> None:
         """Call this before the connection is closed. Otherwise SQLite leaves the -wal as it is."""
         self._wal_inodes, self.wal_bytes = (0, 0), 0
+        self._content.forget_sample()
         for path in (self._wal, self._shm):
             _unlock(self._folder, _span_of(path), SPAN)
         _unlock(self._descriptors.get(self._path))
@@ -156,18 +170,12 @@ class FileHold:
         for descriptor in (self._folder, *self._descriptors.values()):
             if descriptor is not None:
                 os.close(descriptor)
-        self._folder, self._descriptors, self._header = None, {}, b""
+        self._folder, self._descriptors, self._content = None, {}, FileContent(self._path)
 
-    def _is_overwritten_by(self, header: bytes) -> bool:
-        """SQLite neither leaves the WAL mode under a connection, nor lowers the version of a schema. Backups do either."""
-        seen = self._header
-        return seen[_MODE] == _WAL and (
-            header[_MODE] != _WAL or header[_SCHEMA_VERSION] < seen[_SCHEMA_VERSION]
-        )
-
-    def _read_header(self) -> bytes:
-        descriptor = self._descriptors.get(self._path)
-        return b"" if descriptor is None else os.pread(descriptor, HEADER_BYTES, 0)
+    def _is_overwritten(self) -> bool:
+        """If there is another -shm, a change may also be from a checkpoint that this one does not record."""
+        content = self._content
+        return content.went_back or (content.overwritten and _inode_of(self._shm) == self._wal_inodes[1])
 
     def _open(self, path: Path) -> None:
         if path not in self._descriptors and sys.platform != "win32":  # there, open files cannot be deleted
@@ -194,11 +202,15 @@ def close_spares(*, forked: bool = False) -> None:
                     os.close(descriptor)
 
 
-def _inode_of(path: Path) -> int:
+def _stat_of(path: Path) -> os.stat_result | None:
     try:
-        return path.stat().st_ino
+        return path.stat()
     except (FileNotFoundError, NotADirectoryError):
-        return 0
+        return None
+
+
+def _inode_of(path: Path) -> int:
+    return 0 if (found := _stat_of(path)) is None else found.st_ino
 
 
 def _span_of(path: Path) -> int:

@@ -1,5 +1,7 @@
 """The connection that all users of SQLite share. `tests/troubles/test_sqlite.py` tries it under real nodes."""
 
+import asyncio
+import os
 import shutil
 import sqlite3
 import subprocess
@@ -132,3 +134,80 @@ def test_a_file_that_makes_granian_reload_is_reported(options, variable, name, w
     monkeypatch.setenv("GRANIAN_RELOAD", variable)
     warn_of_reloader(Path(name).resolve())
     assert ("--reload-ignore-paths" in caplog.text) == warns
+
+
+async def with_plain_backup(file):
+    """Returns an earlier content of the file, with the same header and size."""
+    async with connected(file) as sql:
+        await sql("INSERT INTO t VALUES ('old')")
+    backup = file.read_bytes()
+    async with connected(file) as sql:
+        await sql("UPDATE t SET x = 'new'")
+    assert file.read_bytes()[:100] == backup[:100]
+    os.utime(file, (0, 0))  # the clock of a file system is coarse
+    return backup
+
+
+@on_linux
+@pytest.mark.parametrize("before", ["a read", "a write", "a checkpoint", "a crash"])
+@pytest.mark.parametrize("how", ["cp", "slow cp", "cp and rm", "mv"])
+def test_nothing_is_added_to_a_plain_backup_that_takes_the_place_of_the_file(file, before, how):
+    async def main():
+        backup = await with_plain_backup(file)
+        if before == "a crash":
+            code = f"import os, sqlite3; c = sqlite3.connect({str(file)!r}); c.executescript('INSERT INTO u VALUES (0)'); os._exit(0)"
+            await asyncio.to_thread(subprocess.check_call, [sys.executable, "-S", "-c", code])
+        async with connected(file) as one, connected(file) as other:
+            if before != "a read":
+                await one("INSERT INTO u VALUES (1)")
+            if before == "a checkpoint":
+                await one("PRAGMA wal_checkpoint")
+            for sql in (one, other):
+                await sql("SELECT x FROM t")
+            target = file.with_name("copy") if how == "mv" else file
+            target.write_bytes(b"" if how == "slow cp" else backup)
+            os.utime(target.replace(file), (1, 1))
+            if how == "cp and rm":
+                file.with_name(f"{file.name}-wal").unlink()
+                file.with_name(f"{file.name}-shm").unlink()
+            for sql in (one, other):
+                with pytest.raises(DatabaseProblem, match="Stop all of its nodes"):
+                    await sql("INSERT INTO u VALUES (2)")
+            if how == "slow cp":
+                file.write_bytes(backup)
+        async with connected(file) as sql:
+            assert await sql("SELECT x FROM t UNION ALL SELECT x FROM u") == [("old",)]
+
+    run(main())
+
+
+@on_linux
+@pytest.mark.parametrize(
+    "routine", ["", "PRAGMA wal_checkpoint", "VACUUM; PRAGMA wal_checkpoint(TRUNCATE)"], ids=repr
+)
+def test_a_file_that_is_touched_or_maintained_is_not_overwritten(file, routine):
+    async def main():
+        async with connected(file) as sql:
+            for number in range(3):
+                await sql("INSERT INTO t VALUES (zeroblob(9000))")
+                with closing(sqlite3.connect(file)) as other:
+                    other.executescript(routine)
+                os.utime(file, (number, number))
+            assert await sql("SELECT count(*) FROM t") == [(3,)]
+
+    run(main())
+
+
+@on_linux
+def test_a_change_of_a_file_that_is_too_large_to_compare_is_reported(file, monkeypatch, caplog):
+    monkeypatch.setattr("quorate.consensus.engines.sql.sqlite_content.SAMPLE_BYTES", 4096)
+
+    async def main():
+        backup = await with_plain_backup(file)
+        async with connected(file) as sql:
+            await sql("SELECT x FROM t")
+            file.write_bytes(backup)
+            await sql("SELECT x FROM t")
+
+    run(main())
+    assert caplog.text.count("touched or written to") == 1
