@@ -15,6 +15,9 @@ log = logging.getLogger("quorate.consensus")
 # Docker and systemd keep the comment of an env file. "store #1.db" has none.
 _COMMENT = re.compile(r"\s+#(\s.*|[^./]*)\Z", re.DOTALL)
 _URL = re.compile(r"sqlite3?(\+\w+)?://([^?]*)\??(.*)", re.IGNORECASE | re.DOTALL)
+_LOGIN = re.compile(
+    r"(?<!^file)://|(?<!^file)(?<!^\w)(?<!^/\w):.*@|[;,&\s](pass|password|pwd)=", re.IGNORECASE
+)
 _EXAMPLES = "sqlite://quorate.db, or sqlite:///var/lib/app/quorate.db"
 # These tune another client's connections.
 _IGNORED = ("_busy_timeout", "cache", "check_same_thread", "connection_limit", "timeout")
@@ -36,6 +39,10 @@ def sqlite_path(url: str) -> Path | None:
         path = literal
     elif text.strip("/") in ("", ":memory:") or "\0" in text:
         raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLES}")
+    if _has_login(path, bare):
+        raise ConfigError(
+            f"the SQLite URL seems to have a login or another URL in it. Give only that URL, or the path of a file: {_EXAMPLES}"
+        )
     for name, value in parse_qsl(bare[3], keep_blank_values=True):
         if name not in _IGNORED and (name, value) != ("mode", "rwc"):
             raise ConfigError(
@@ -44,6 +51,12 @@ def sqlite_path(url: str) -> Path | None:
     if path.parent == Path("/") and not bare[2].startswith(("//", "file:")):
         _explain_three_slashes(path)
     return path
+
+
+def _has_login(path: Path, url: re.Match[str]) -> bool:
+    """Messages quote the path. Its part that exists is no mistake, whatever it looks like."""
+    unknown = path.name if os.path.isdir(path.parent) else unquote(url[2])
+    return not os.path.isfile(path) and _LOGIN.search(f"{unknown}?{url[3]}") is not None
 
 
 def _text_of_path(url: re.Match[str], *, decodes: bool) -> str:
