@@ -52,7 +52,7 @@ from quorate.core.values.saved_text import (
     setting,
 )
 
-from .shell_syntax import is_reference, sets_variables
+from .shell_syntax import DECLARATION, is_reference, may_change, sets_variables
 
 log = logging.getLogger("quorate.links")
 
@@ -65,7 +65,7 @@ _RANDOM_PREFIX = "quorate-random-"  # part of the protocol
 _LIMIT_BYTES = 4096
 _FILE_LIMIT_BYTES = 64 * 1024  # with comments
 _ADVICE = f"at least {MIN_BYTES} random characters, for example from `openssl rand -hex 32`"
-_ASSIGNMENT = re.compile(rb"(?:export\s+)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)", re.DOTALL | re.IGNORECASE)
+_ASSIGNMENT = re.compile(rb"(?:%b)?([A-Z][A-Z0-9_]*)\s*=(?!=)(.*)" % DECLARATION, re.DOTALL | re.IGNORECASE)
 _VARIABLES = (COOKIE_VARIABLE.encode(), SECOND_VARIABLE.encode())
 _MENTION = re.compile(rb"\b(?:%b|%b)\s*=" % _VARIABLES, re.IGNORECASE)
 _ONLY_COMMENT = re.compile(rb"""(?:""|'')?\s+#""")
@@ -339,13 +339,18 @@ def _is_env_file(lines: list[bytes]) -> bool:
 
 def _assignments(lines: list[bytes], what: str) -> list[bytes]:
     """The last line of an env file that sets each cookie, as in a shell. The others are no secrets."""
-    kept = list({variable: line for line in lines if (variable := _variable_of(line))}.values())
-    if not kept:
+    last = {variable: at for at, line in enumerate(lines) if (variable := _variable_of(line))}
+    if not last:
         raise CookieError(
             f"{what} has {COOKIE_VARIABLE}= only in a comment or a command, so it sets no cookie: begin a line with "
             f"{COOKIE_VARIABLE}=, or leave only the cookie there"
         )
-    return kept
+    for variable, at in last.items():
+        if any(may_change(line, variable) for line in lines[at + 1 :]):
+            raise CookieError(
+                f"{what} sets {variable.decode()} again, in a command that only a shell can run: set it once, on a line of its own"
+            )
+    return [lines[at] for at in last.values()]
 
 
 def _without_comments(lines: list[bytes], what: str) -> list[bytes]:

@@ -351,6 +351,26 @@ def test_the_last_assignment_counts(first, encoding, tmp_path):
     assert plain == NEW.encode() and plain in written.replace(b"\0", b"")
 
 
+@pytest.mark.parametrize("command", ["declare -x", "readonly", "typeset -r -x"])
+def test_an_assignment_by_a_command_counts(command):
+    valid = keys_of(f'QUORATE_COOKIE=change-me\n{command} QUORATE_COOKIE="{NEW}"').each
+    assert valid[0] == keys_of(NEW).each[0] and keys_of("change-me").each[0] not in valid
+
+
+@pytest.mark.parametrize(
+    "start", ["export A=1 QUORATE_COOKIE=", "test -f x && QUORATE_COOKIE=", "QUORATE_COOKIE+="]
+)
+def test_a_later_assignment_that_only_a_shell_can_read_is_refused(start):
+    with pytest.raises(CookieError, match="line of its own") as raised:
+        keys_of(f"QUORATE_COOKIE=change-me\n{start}{NEW}")
+    assert NEW not in str(raised.value)
+
+
+@pytest.mark.parametrize("line", ["A=1 # QUORATE_COOKIE=x", 'env QUORATE_COOKIE="$QUORATE_COOKIE" app'])
+def test_a_later_mention_that_changes_nothing_is_ignored(line):
+    assert keys_of(f"QUORATE_COOKIE={NEW}\n{line}") == keys_of(f"QUORATE_COOKIE={NEW}")
+
+
 def test_each_variable_of_a_rotation_has_its_last_assignment():
     both = f"QUORATE_COOKIE={OLD}\nQUORATE_SECOND_COOKIE={NEW}\n"
     assert keys_of(f"QUORATE_COOKIE=change-me\nQUORATE_SECOND_COOKIE=too\n{both}") == keys_of(both)
@@ -367,6 +387,9 @@ def test_each_variable_of_a_rotation_has_its_last_assignment():
         "set -euo pipefail\nexport stage=production",
         "# settings\nDEBUG=0",
         "CLUSTER_COOKIE_OF_SHOP=",
+        "TZ=America/Los_Angeles",
+        "ENV=production-europe\nTZ=UTC",
+        'declare -x stage="production"',
     ],
 )
 def test_another_variable_is_no_cookie(text, encoding, tmp_path):
@@ -388,6 +411,18 @@ def test_another_variable_is_no_cookie(text, encoding, tmp_path):
         "$(SECRET)",
         "`cat secret`",
         "%SECRET_KEY%",
+        "${{secrets.SHARED}}",
+        "{{shared_value}}",
+        "${env:SHARED}",
+        "${ssm:/prod/shared}",
+        "${SHARED%x}",
+        "$$SHARED_VALUE",
+        "\\$SHARED_VALUE",
+        "$shared_value_v2",
+        "$clusterCookie",
+        "$S3KEY",
+        "$KEY1",
+        "%(ENV_SHARED)s",
     ],
 )
 def test_a_reference_is_no_cookie(read, value, tmp_path):
@@ -406,6 +441,9 @@ def test_a_reference_is_no_cookie(read, value, tmp_path):
         "7$(q=z_1)e$ab!x^0@4m",
         "pa$$WORD-of-the-cluster",
         "MFRGGZDFMZTWQ2LK====",
+        "KQ=3Jx9pQ7vLm2Zr8Tb",
+        "$K3JX9PQ7VLM2ZR8TB",
+        "$uperLongPassw0rdOfOurs",
         "u_Xb-3kQ9zLm0pQ7vLm2Zr8=",
     ],
 )
