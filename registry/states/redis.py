@@ -13,7 +13,7 @@ it, and the set is whole. Earlier versions ignore the space, and write fences wi
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from redis.exceptions import ResponseError
 
@@ -22,10 +22,12 @@ from quorate.registry.errors import StateUnavailable
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .redis_clients import RedisClients
+from .shared import Shared
 
 log = logging.getLogger("quorate.registry")
 
 PAGE = 1000  # parts or keys in one request
+READS_AT_ONCE, FENCES_AT_ONCE = 16, 120  # in one round trip
 DONE, STALE, LOST = 1, 0, -1
 
 # KEYS of all scripts: the fence, the set, and a hash. `WRITE` may have more hashes.
@@ -85,6 +87,12 @@ redis.call('SADD', KEYS[2], KEYS[2])
 """
 
 
+class _Call(NamedTuple):
+    script: Any
+    keys: Sequence[str]
+    arguments: Sequence[bytes | str | int]
+
+
 class RedisStates(CheckedStore):
     """A `StateStore`. `url` is `redis://:password@host:6379/0`, or `rediss://...` with TLS. Raises `ConfigError`."""
 
@@ -100,11 +108,13 @@ class RedisStates(CheckedStore):
         self._delete = script(DELETE)
         self._list_hash = script(LIST_HASH)
         self._forget_lost = script(FORGET_LOST)
+        self._fences = Shared(self._clients.start, self._get_fences, FENCES_AT_ONCE)
+        self._claims = Shared(self._clients.start, self._call_all, FENCES_AT_ONCE)
+        self._reads = Shared(self._clients.start, self._call_all, READS_AT_ONCE)
         self._knows_policy = False
 
     async def fence(self, owner: bytes) -> Fence | None:
-        async with self._server() as client:
-            return _fence_in(await client.get(_keys(owner)[0]))
+        return _fence_in(await self._fences.ask(owner))
 
     async def fences(self) -> dict[bytes, Fence]:
         async with self._server() as client:
@@ -120,13 +130,14 @@ class RedisStates(CheckedStore):
         parts: dict[bytes, bytes] = {}
         texts: set[bytes] = set()
         cursor = b"0"
-        async with self._server() as client:
-            while not texts or cursor != b"0":
-                if (page := await self._read(_keys(owner, key), [cursor], client)) == LOST:
-                    raise _lost()
-                text, count, (cursor, flat) = page
-                texts.add(text)
-                parts.update(zip(flat[::2], flat[1::2], strict=True))
+        while not texts or cursor != b"0":
+            if (
+                page := await self._call(_Call(self._read, _keys(owner, key), [cursor]), self._reads)
+            ) == LOST:
+                raise _lost()
+            text, count, (cursor, flat) = page
+            texts.add(text)
+            parts.update(zip(flat[::2], flat[1::2], strict=True))
         if len(texts) > 1 or len(parts) != count:  # a cursor means nothing to another server
             raise OSError("the state or the server has changed while the state was being read")
         return _fence_in(texts.pop()), parts
@@ -144,12 +155,12 @@ class RedisStates(CheckedStore):
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         lowest = since.text() if must_exist(changes, since) else ""
-        async with self._server() as client:
-            outcome = await self._write(
-                _keys(owner, key),
-                [fence.text(), lowest, *_arguments({key: changes} if changes else {})],
-                client,
-            )
+        call = _Call(
+            self._write,
+            _keys(owner, key),
+            [fence.text(), lowest, *_arguments({key: changes} if changes else {})],
+        )
+        outcome = await self._call(call, None if changes else self._claims)
         if outcome != DONE:
             raise _lost() if outcome == LOST else stale(self, fence)
 
@@ -177,7 +188,34 @@ class RedisStates(CheckedStore):
                 await self._forget_lost(_keys(owner), [], client)
 
     async def close(self) -> None:
+        for shared in (self._fences, self._claims, self._reads):
+            shared.close()
         await self._clients.close()
+
+    async def _call(self, call: _Call, shared: Shared[_Call, Any] | None) -> Any:
+        """A call that has failed among others is repeated alone, so the error reaches only its caller."""
+        if shared is not None and (reply := await shared.ask(call)) is not None:
+            return reply
+        async with self._server() as client:
+            return await call.script(call.keys, call.arguments, client)
+
+    async def _call_all(self, calls: Sequence[_Call]) -> list[Any]:
+        """The replies to calls of one script, with None for an error."""
+        async with self._server() as client:
+            pipeline = client.pipeline(transaction=False)
+            if len(calls) > 1:  # on a new server, they would all have to go alone
+                pipeline.script_load(calls[0].script.script)
+            for script, keys, arguments in calls:
+                pipeline.evalsha(script.sha, len(keys), *keys, *arguments)
+            replies = await pipeline.execute(raise_on_error=False)
+        return [None if isinstance(one, Exception) else one for one in replies[-len(calls) :]]
+
+    async def _get_fences(self, owners: Sequence[bytes]) -> list[bytes | None]:
+        async with self._server() as client:
+            pipeline = client.pipeline(transaction=False)  # a sharded server would refuse MGET
+            for owner in owners:
+                pipeline.get(_keys(owner)[0])
+            return list(await pipeline.execute())
 
     async def _scan(self, client: Any, ending: str) -> AsyncIterator[tuple[bytes, str]]:
         """For each key with this ending: its owner, and what follows its last colon."""

@@ -6,19 +6,37 @@ that have worked, so a node goes on while the server is full, or its password ha
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
+from contextvars import Context
 from math import inf
 from typing import Any
 
 from redis.asyncio import BlockingConnectionPool, Redis
 from redis.exceptions import AuthenticationError, BusyLoadingError, RedisError, ResponseError
+from redis.exceptions import ConnectionError as RedisConnectionError
 
 from quorate.consensus.engines.sql.port import REFUSED_S, DatabaseProblem
 
 from .redis_url import client_url
 
 CONNECTIONS = 4  # of one node, unless the URL has `max_connections`
+
+
+class _Refused(DatabaseProblem):
+    """Each subclass is also the error of redis-py that it explains, because programs catch that."""
+
+
+class LoginRefused(_Refused, AuthenticationError):
+    pass
+
+
+class StillLoading(_Refused, BusyLoadingError):
+    pass
+
+
+class ServerFull(_Refused, RedisConnectionError):
+    pass
 
 
 class RedisClients:
@@ -34,6 +52,7 @@ class RedisClients:
         self._all = [self.first]
         self._idle = deque(self._all)  # the best one is last
         self._free = asyncio.Semaphore(pool.max_connections)
+        self._tasks: set[asyncio.Task[None]] = set()
         self._refused_at = inf  # the password, for the first time since a request has worked
 
     @asynccontextmanager
@@ -49,6 +68,7 @@ class RedisClients:
                 put_back, self._refused_at = self._idle.append, inf
             except RedisError as error:
                 if (problem := self._refusal(error)) is not None:
+                    vars(problem).update(vars(error))
                     raise problem from error
                 if isinstance(error, ResponseError):  # the address may lead to a new primary by now
                     await self._disconnect(in_use=False)
@@ -56,7 +76,17 @@ class RedisClients:
             finally:
                 put_back(client)
 
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine until `close`."""
+        task = asyncio.create_task(work, name="quorate redis", context=Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
     async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
         await self._disconnect(in_use=True)
 
     async def _disconnect(self, *, in_use: bool) -> None:
@@ -67,15 +97,15 @@ class RedisClients:
         if isinstance(error, AuthenticationError):
             now = asyncio.get_running_loop().time()
             self._refused_at = min(self._refused_at, now)
-            return DatabaseProblem(
+            return LoginRefused(
                 f"{self.where} has refused the user or the password. Correct the URL, and restart this node",
                 lasting=True,
                 needs_restart=now >= self._refused_at + REFUSED_S,
             )
         if isinstance(error, BusyLoadingError):
-            return DatabaseProblem(f"{self.where} is still loading its data", in_doubt=True, crowded=True)
+            return StillLoading(f"{self.where} is still loading its data", in_doubt=True, crowded=True)
         if "max number of clients" in str(error):
-            return DatabaseProblem(
+            return ServerFull(
                 f"{self.where} has no connection to spare. Raise its maxclients, or close other clients",
                 crowded=True,
             )

@@ -13,6 +13,8 @@ import redis
 
 from quorate import DoesNotStart
 from quorate.registry.states import owned, redis_clients
+from quorate.registry.states.address import state_store
+from quorate.registry.states.port import Fence
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -226,3 +228,23 @@ def test_a_worker_that_is_paused_in_a_write_does_not_block_its_successor(server)
             run(main(worker))
         finally:
             worker.kill()
+
+
+def test_cold_starts_share_their_round_trips(server):
+    """With a few connections to a distant server, the last of many would otherwise wait too long."""
+    owners, fence = [b"%d" % n for n in range(600)], Fence(1, 1, 1)
+
+    async def start(store, owner):
+        assert await store.fence(owner) is None
+        await store.save(owner, b"", fence._replace(era=int(owner) + 1), {})
+        return await store.read(owner, b"key")
+
+    async def main():
+        store = state_store(server.url)
+        try:
+            return await asyncio.gather(*(start(store, owner) for owner in owners))
+        finally:
+            await store.close()
+
+    assert run(main()) == [(fence._replace(era=int(owner) + 1), {}) for owner in owners]
+    assert server.admin.info("stats")["total_reads_processed"] < len(owners) / 2
