@@ -44,6 +44,14 @@ def current_call_chain() -> tuple[Pid, ...]:
     return () if handling is None or handling.done else handling.chain
 
 
+def call_chain_or(stand_in: Pid) -> tuple[Pid, ...]:
+    """Like `current_call_chain`, but empty only in plain asyncio code. `stand_in` represents a process that stays free while it waits."""
+    handling = CALL_CONTEXT.get()
+    if handling is not None and not handling.done and handling.chain:
+        return handling.chain
+    return () if CURRENT_PID.get() is None else (stand_in,)
+
+
 def current_process() -> Pid | None:
     """The process whose code is running. None in plain asyncio code, and in tasks that have outlived their handler."""
     handling = CALL_CONTEXT.get()

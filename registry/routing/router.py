@@ -45,7 +45,7 @@ from quorate.core import (
 from quorate.core.goals import reachable
 from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.cell import NOT_INLINE
-from quorate.core.scheduling.call_context import current_call_chain
+from quorate.core.scheduling.call_context import call_chain_or
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
@@ -336,7 +336,7 @@ class SingletonProxy:
         )
         sequence = self.route.send_call(PendingMessage(None, waiting))
         envelope = (self.name, SENT, me.node, me.creation, me.serial, owner.fence, sequence, True)
-        content = (ENTITY if key else method, arguments, [*current_call_chain()], None)
+        content = (ENTITY if key else method, arguments, [*call_chain_or(me)], None)
         try:
             router.transport.post(owner.host, DirectCall((*envelope, *content, key, method)))
         except (EncodeError, TooLarge):  # as above
@@ -350,9 +350,10 @@ class SingletonProxy:
             self.instead._accept(message)
             return
         if type(message) is Request:
-            content: object = Call(
-                message.method, message.args, message.kwargs, message.chain, current_sender(), message.trace
-            )
+            chain, sender = message.chain, current_sender()
+            if sender and not chain and message.caller is not None:
+                chain = (self.router.transport.pid,)  # a shard that stops has to know that a process waits
+            content: object = Call(message.method, message.args, message.kwargs, chain, sender, message.trace)
             pending = PendingMessage(content, message.caller)
             if message.method == ENTITY:
                 message.name_target(EntityTarget(self, message.args[0]), message.args[1])

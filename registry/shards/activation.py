@@ -262,6 +262,12 @@ class Activation:
             self.control.put_back([one for one in mailbox if _message_in(one) is None])
         return unbegun
 
+    def unbegun(self) -> Iterable[Message]:
+        """The messages that wait, in the order in which they would begin."""
+        if self.control is not None:
+            yield from filter(None, map(_message_in, self.control.cell.mailbox or ()))
+        yield from self._returned
+
     def has_messages(self) -> bool:
         """Whether a message that came through its shard is in its mailbox."""
         return self.control is not None and any(map(_message_in, self.control.cell.mailbox or ()))

@@ -1,6 +1,7 @@
 """The times of one drain. For a drain of 30 s:
 
      0 s    `began`     all shards begin to move; if no node can take them, they finish the messages that they have
+     3.3 s  `risky_at`  a message that begins later has less time than one that began before the drain
     15 s    `halfway`   shards that have not begun to move are given up, because storing many takes time
     27 s    `saves_at`  what costs no state is cancelled: jobs, reentrant calls and `terminate`
     29.5 s  `cuts_at`   other messages and `hand_over` are cancelled, and their objects fall back to their checkpoints
@@ -13,6 +14,7 @@ ends with it, before `over_at`.
 RESERVE = 0.1  # the share of a drain that is kept for saving states
 RESERVE_LIMIT_S = 3.0
 LAST_SAVE_S = 0.5  # after the last message has ended
+NOTICE_S = 0.2  # until the shards have seen that a time has come
 SHORT_S = 10.0  # in a drain up to this length, messages have all of it, and the last save follows
 
 
@@ -27,6 +29,7 @@ class Deadline:
         self.halfway = began + max(length_s / 2, length_s - stop_s)
         self.ends_at = began + length_s
         self.cuts_at = began + self._message_s
+        self.risky_at = self.ends_at + self._reserve_s - self._message_s - NOTICE_S
         self.saves_at = self.ends_at - self._reserve_s
         self.over_at = self.ends_at + self._reserve_s + min(self._reserve_s, LAST_SAVE_S)
 

@@ -4,7 +4,8 @@ A shard that moves holds all its messages. But it may have to wait for its turn,
 Then an object begins no message of a method that has taken longer than the time that is left.
 
 If no node can take the shard, the intake is closed. The objects then handle the messages that they have, and the calls for which the
-work of other objects waits.
+work of other objects waits. Earlier messages do not prove how long the next one takes. So once the drain is `risky`, an object goes on
+only with the messages that would be lost otherwise, and its shard saves it first.
 
 All other messages are deferred, and leave with those that have not begun. No message overtakes an earlier one of its sender.
 """
@@ -56,11 +57,11 @@ class Pace:
         """
         before, limits = self._begun, (len(self.unfit), self.spent)
         self._begun = {id(one): before.pop(id(one), (one, new_since)) for one in messages}
-        self._measured.update(_method_of(one) for one, since in before.values() if since > deadline.began)
+        self._measured.update(method_of(one) for one, since in before.values() if since > deadline.began)
         current = self._begun.get(id(exclusive))
         self.since = -inf if current is None else current[1]
         for one, since in filter(None, [*before.values(), current]):
-            method = _method_of(one)
+            method = method_of(one)
             self._longest_s[method] = max(self._longest_s.get(method, 0.0), now - since + LOOK_S)
         for method, longest_s in self._longest_s.items():
             if now + longest_s * (MARGIN if method in self._measured else BLIND_MARGIN) >= deadline.saves_at:
@@ -70,13 +71,18 @@ class Pace:
 
 
 class Intake:
-    """`awaited(message)` says whether the work of an object that has to stop waits for the reply."""
+    """`awaited(message)` says whether the work of an object that has to stop waits for the reply.
 
-    __slots__ = ("_awaited", "_deferred", "_last", "_looked", "_paces")
+    `kept(message)` says whether its sender's node stays, and so can send it to the next owner.
+    """
 
-    def __init__(self, awaited: Callable[[Message], bool]) -> None:
+    __slots__ = ("_awaited", "_deferred", "_kept", "_last", "_looked", "_paces", "risky")
+
+    def __init__(self, awaited: Callable[[Message], bool], kept: Callable[[Message], bool]) -> None:
+        self.risky = False  # it is closed, and `Deadline.risky_at` has passed
+        self._kept = kept
         self._awaited = awaited
-        self._deferred: dict[bytes, list[Message]] = {}
+        self._deferred: dict[bytes, dict[object, list[Message]]] = {}  # by key and router
         self._paces: dict[bytes, Pace] = {}
         self._last = inf  # the number of the last message that arrived before it was closed
         self._looked = False
@@ -95,9 +101,10 @@ class Intake:
             return [message]
         pace = self._paces.get(key) or Pace()
         fits = message.request.method not in pace.unfit
-        if fits and not pace.spent and message.number <= self._last and key not in self._deferred:
+        due = message.number <= self._last and not (self.risky and self._kept(message))
+        if fits and due and not pace.spent and message.origin.router not in self._deferred.get(key, ()):
             return [message]
-        deferred = self._deferred.setdefault(key, [])
+        deferred = self._deferred.setdefault(key, {}).setdefault(message.origin.router, [])
         deferred.append(message)
         if not (fits and self._awaited(message)):
             return []
@@ -106,12 +113,12 @@ class Intake:
             return []
         deferred[:] = [one for one in deferred if not one.precedes(message)]
         if not deferred:
-            del self._deferred[key]
+            del self._deferred[key][message.origin.router]
         return passing
 
     def take(self, key: bytes) -> list[Message]:
         """Remove the deferred messages of a key, and return them."""
-        return self._deferred.pop(key, [])
+        return [message for some in self._deferred.pop(key, {}).values() for message in some]
 
     def take_all(self) -> list[Message]:
         return [message for key in list(self._deferred) for message in self.take(key)]
@@ -119,13 +126,14 @@ class Intake:
     def look(self, activations: Iterable[Activation], now: float, deadline: Deadline) -> list[Activation]:
         """Measure the messages in progress. Returns the activations that may begin fewer messages than before."""
         new_since, self._looked = now if self._looked else deadline.began, True
+        was_risky, self.risky = self.risky, self._last < inf and now >= deadline.risky_at
         restricted = []
         for one in activations:
             if one.control is None or (one.key not in self._paces and one.control.cell.at_rest()):
                 continue
             cell, pace = one.control.cell, self._paces.get(one.key) or self._paces.setdefault(one.key, Pace())
             messages = messages_in_progress(cell) if one.stage is Stage.RUNNING else ()
-            if pace.see(messages, cell.last_message(), now, new_since, deadline):
+            if pace.see(messages, cell.last_message(), now, new_since, deadline) or self.risky != was_risky:
                 restricted.append(one)
         return restricted
 
@@ -144,5 +152,5 @@ def work_of(one: Activation) -> Work:
     return Work.MESSAGE if one.stage is Stage.RUNNING and cell.scheduled else Work.BACKGROUND
 
 
-def _method_of(message: object) -> str:
+def method_of(message: object) -> str:
     return message.method if type(message) is Request else ""

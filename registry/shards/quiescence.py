@@ -28,7 +28,11 @@ class Doors(Protocol):
     def members(self) -> Collection[Activation]: ...
 
     def latest_start(self) -> float:
-        """While the node drains: when the newest message in progress began."""
+        """When the newest message in progress began, if that was during a drain or while messages were held."""
+        ...
+
+    def held_up(self) -> None:
+        """Messages have been held for a while, and some are still in progress."""
         ...
 
     @property
@@ -75,6 +79,7 @@ class Quiescence:
                 return True
             if self._wanted() and self._end_streams() and await self._answered(WAIT_S):
                 return True
+            doors.held_up()
             if self._is_late(began):
                 break
             if not stops and self._jobs_may_begin():
@@ -164,7 +169,8 @@ class Quiescence:
         if limit_s is None and (deadline := self._lease.deadline()) is not None:
             since = max(deadline.began, self._doors.latest_start())
             return self._clock.monotonic() >= deadline.for_message(since, self._patience.last)
-        return self._is_late(held_at, limit_s or self._patience.last * self._lease.patience_s())
+        since = held_at if limit_s else max(held_at, self._doors.latest_start())
+        return self._is_late(since, limit_s or self._patience.last * self._lease.patience_s())
 
     def _jobs(self) -> "list[asyncio.Task[None]]":
         return [job for one in self._doors.members() for job in one.jobs()]
@@ -240,6 +246,9 @@ class Alone:
 
     def latest_start(self) -> float:
         return self._activation.shard.latest_start()
+
+    def held_up(self) -> None:
+        """No other object waits for this one."""
 
     def admit(self, *, messages: bool | None = None, jobs: bool | None = None) -> None:
         one = self._activation

@@ -12,7 +12,7 @@ the `Intake` first.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -27,9 +27,11 @@ from quorate.core import (
     MailboxFull,
     Pid,
     ProcessControl,
+    QuorateError,
     Request,
     SubjectLogger,
     start_proxy,
+    timeout,
 )
 from quorate.core.goals import reachable
 from quorate.registry.logs import log_about
@@ -49,6 +51,7 @@ from .lifecycle import DELETED, Event, Stage
 from .message import LIBRARY, Message, Origin
 from .pacer import Countdown
 from .quiescence import Alone, Patience, Quiescence
+from .stragglers import Stragglers
 
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
@@ -155,6 +158,9 @@ class Shard:
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
         self._intake: Intake | None = None  # from the beginning of a drain
+        self._stragglers: Stragglers | None = None  # while it quiesces
+        self._saved: set[bytes] = set()  # see `_saves_first`
+        self._holder = holder
         self._quiescing = self._jobs_held = self._finishing = False
         self._change: asyncio.Future[None] | None = None
         self._stored: Owned | None = None
@@ -198,7 +204,7 @@ class Shard:
     def open(self) -> None:
         """Handle messages, and run jobs."""
         if not self.over and self.states.cargo is None:
-            self._quiescing = False
+            self._quiescing, self._stragglers = False, None
             self.admit(messages=True, jobs=not self._finishing)
             self.keys.opened()
 
@@ -209,7 +215,10 @@ class Shard:
         """
         self._quiescing, began = True, self.site.now()
         rest = Quiescence(self.lease, self, self.policy.patience, wanted)
-        if await rest.wait(stops=stops) or not wanted():
+        stragglers = self._stragglers = Stragglers()
+        at_rest = await rest.wait(stops=stops)
+        stragglers.close()
+        if at_rest or not wanted():
             return wanted()
         if self.policy.alone and not (stops or self.lease.hurried):
             only_reentrant = rest.reentrant_calls() and await rest.beside_reentrant(self.site.config.park_s)
@@ -352,7 +361,9 @@ class Shard:
                 self._reminders.stop()
             if self._process is not None:
                 self.site.kernel.stop_process(self._process, SAVED)
-            self._on_end = self._stored = self._reminders = None  # they refer to this shard
+            self._on_end = self._stored = self._reminders = self._stragglers = (
+                None  # they refer to this shard
+            )
             on_end()
 
     # While the node drains
@@ -362,7 +373,7 @@ class Shard:
         deadline = self.lease.deadline()
         if deadline is None or self.over:
             return Work.NONE
-        intake = self._intake = self._intake or Intake(self._work_awaits)
+        intake = self._intake = self._intake or Intake(self._work_awaits, self._is_kept)
         if finishing and not self._finishing:
             self._finishing = True
             intake.close(self._numbers)
@@ -371,7 +382,10 @@ class Shard:
             self._sift(one, intake)
         starts = self.begun and not all(map(self.keys.is_halted, self.waiting))
         most = Work.BACKGROUND if starts or self.keys.is_busy() else Work.NONE
-        for one in self.active.values():
+        for one in list(self.active.values()):
+            if intake.risky and self._saves_first(one):
+                most = Work.MESSAGE
+                continue
             most = max(most, work := work_of(one))
             if work is Work.MESSAGE and self._finishing and not self._quiescing and _handles_its_last(one):
                 one.hold()  # messages to its pid, such as those of its timers, may never end
@@ -380,7 +394,47 @@ class Shard:
     def latest_start(self) -> float:
         """See `Doors`."""
         self.look()
-        return -inf if self._intake is None else self._intake.latest_start()
+        watch = self._stragglers if self.lease.deadline() is None else self._intake
+        return -inf if watch is None else watch.latest_start()
+
+    def _saves_first(self, one: Activation) -> bool:
+        """Have an object save its state once, before it goes on with a backlog. Returns whether that is under way."""
+        if one.key in self._saved:
+            return one.stage is not Stage.RUNNING or (self.is_open and _is_held(one) and one.has_messages())
+        control, runs = one.control, self.is_open and not self._quiescing and one.stage is Stage.RUNNING
+        if control is None or not (runs and self.kind._quorate_hands_over and one.has_messages()):
+            return False
+        if any(one.jobs()) or control.reentrant_calls or control.cell.owed_answers():
+            return False  # `hand_over` would end them, and they may be waiting for the backlog
+        one.hold()
+        if control.cell.at_rest():
+            self._saved.add(one.key)
+            if self.policy.alone:
+                self.site.task(self._save_and_resume(one))
+            else:
+                self._leave(one)  # its messages start it again
+        return True
+
+    async def _save_and_resume(self, one: Activation) -> None:
+        """The steps of a move that is called off."""
+        async with self.turn:
+            if not self.is_open or work_of(one):
+                self._saved.discard(one.key)  # the next `look` tries again
+                return
+            cargo = await self.collect()
+            if cargo is not None and not cargo.interrupted:
+                with suppress(QuorateError, TimeoutError):  # the stop tries again, and reports a failure
+                    async with timeout(self.site.clock, self.site.config.park_s):
+                        await self._holder.checkpoint(cargo.encoded())
+            if self.lease.valid():
+                await self.resume(SAVED)
+                self.open()
+
+    def _is_kept(self, message: Message) -> bool:
+        site, router = self.site, message.origin.router
+        if not isinstance(router, Pid) or router == site.pid:
+            return False
+        return site.transport.linked(router) and not site.is_stopping(router.node)
 
     def _sift(self, one: Activation, intake: Intake) -> None:
         """Have the messages in a mailbox pass the intake again."""
@@ -405,8 +459,10 @@ class Shard:
         return origin.waits and (any(map(work_of, callers)) or self._comes_from_a_drain(call))
 
     def _comes_from_a_drain(self, call: Message) -> bool:
-        site = self.site
-        return any(pid.node != site.pid.node and site.is_stopping(pid.node) for pid in call.request.chain)
+        """Whether a process on another node that stops waits for this call. A reentrant call is known only by its router."""
+        site, chain, router = self.site, call.request.chain, call.origin.router
+        pids = (*chain, router) if chain and isinstance(router, Pid) else chain
+        return any(pid.node != site.pid.node and site.is_stopping(pid.node) for pid in pids)
 
     def _leave_if_idle(self, one: Activation) -> None:
         if self._quiescing and one.stage is Stage.RUNNING and one.control and one.control.cell.at_rest():
@@ -436,7 +492,7 @@ class Shard:
             self._enter(passing)
             if self._finishing and self.is_open and key in self.active:
                 self._admit(self.active[key])
-        if request.chain:
+        if request.chain or key in self._let_in:
             self.steer()
 
     def _enter(self, message: Message) -> None:
@@ -531,6 +587,16 @@ class Shard:
         if self._jobs_held:
             one.hold_jobs()
 
+    def held_up(self) -> None:
+        """See `Doors`. A stop without a drain has no time for further calls."""
+        if self._stragglers is None or self.policy.alone:
+            return
+        if self.lease.hurried and self.lease.deadline() is None:
+            self._stragglers = None
+        else:
+            self._stragglers.look(self.members(), self.site.now())
+        self.steer()
+
     def steer(self) -> None:
         """While the shard quiesces, let in the calls that are `_awaited`."""
         if self.is_open or not self._quiescing:
@@ -548,19 +614,28 @@ class Shard:
         """By key: the calls for which an activation of this shard waits.
 
         The calls of other shards that quiesce count too, while another key keeps this shard here. Otherwise two shards could wait
-        for each other.
+        for each other. Any other process would crash if its call timed out, so it is served as far as the `Stragglers` allow.
         """
+        queues = ((key, self._unbegun(key)) for key in {call.key for call in self._chained})
+        passing = () if self._stragglers is None else self._stragglers.passing(queues)
         awaited: dict[bytes, list[Message]] = {}
         busy = list(islice(filter(work_of, self.active.values()), 2)) if self._chained else []
         for call in self._chained:
             callers = list(filter(None, map(self._activation_of, call.request.chain)))
             own = (one for one in callers if one.shard is self)
-            if any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in own) or (
-                any(one.key != call.key for one in busy)
-                and (any(one.shard.quiescing for one in callers) or self._comes_from_a_drain(call))
+            if (
+                call in passing
+                or any(one.key != call.key or (one.control and one.control.reentrant_calls) for one in own)
+                or (
+                    any(one.key != call.key for one in busy)
+                    and (any(one.shard.quiescing for one in callers) or self._comes_from_a_drain(call))
+                )
             ):
                 awaited.setdefault(call.key, []).append(call)
         return awaited
+
+    def _unbegun(self, key: bytes) -> Iterable[Message]:
+        return self.active[key].unbegun() if key in self.active else self.waiting.get(key, ())
 
     @property
     def quiescing(self) -> bool:
@@ -597,6 +672,8 @@ class Shard:
     def began(self, one: Activation) -> None:
         self.states.began(one)
         self.keys.began(one)
+        if self._intake is not None and self._intake.risky:
+            self._sift(one, self._intake)  # less time is left than when its messages passed
         self._admit(one)
         if self._quiescing:
             self.steer()

@@ -57,6 +57,9 @@ class Worker(quorate.Singleton):
     async def tell_beside(self, other, after_s):
         await self.tell(other, after_s)
 
+    async def rest(self, takes_s):
+        await asyncio.sleep(takes_s)
+
     async def tell_new(self, kind, key):
         await asyncio.sleep(2)
         cls, node = type(self), self.node
@@ -128,15 +131,15 @@ def keep_busy(stage, jobs, takes_s):
     return asyncio.gather(*map(use, range(len(stage.subjects))))
 
 
-async def cast_from_the_owner(stage, jobs, takes_s):
-    """No other node keeps these messages for the next owner."""
+async def cast_from(sender, stage, jobs, takes_s):
+    """If the sender stops, no node keeps these messages for the next owner."""
 
     async def cast(one):
-        ref = await stage.ref(one, FIRST)
+        ref = await stage.ref(one, sender)
         for job in range(jobs):
             ref.cast(one.cls.work, job, takes_s)
 
-    await stage.each(lambda one: stage.sim.start(FIRST, cast(one)))
+    await stage.each(lambda one: stage.sim.start(sender, cast(one)))
     await stage.sim.run_for(0.1)
 
 
@@ -232,7 +235,7 @@ def test_an_idle_stop_is_quick(kind, how):
 def test_the_last_nodes_handle_their_backlog_of_casts(kind, how, takes_s):
     async def main():
         async with crowd(kind, 6, workers=workers_for(how)) as stage:
-            await cast_from_the_owner(stage, 15, takes_s)
+            await cast_from(FIRST, stage, 15, takes_s)
             await stop(stage, how)
             assert await stage.ask("read") == stage.all_are(["first", *range(15)])
 
@@ -245,7 +248,7 @@ def test_the_last_nodes_handle_their_backlog_of_casts(kind, how, takes_s):
 def test_of_a_longer_backlog_no_message_begins_that_would_be_aborted(kind, takes_s, handled):
     async def main():
         async with crowd(kind, 4) as stage:
-            await cast_from_the_owner(stage, 10, takes_s)
+            await cast_from(FIRST, stage, 10, takes_s)
             await stop(stage, "last")
             assert await stage.ask("read") == stage.all_are(["first", *range(handled)])
 
@@ -254,9 +257,8 @@ def test_of_a_longer_backlog_no_message_begins_that_would_be_aborted(kind, takes
 
 @long
 @each_kind
-@pytest.mark.parametrize(
-    ("how", "method"), [("deploy", "tell"), ("last", "tell"), ("all", "tell"), ("last", "tell_beside")]
-)
+@pytest.mark.parametrize("how", ["deploy", "last", "all"])
+@pytest.mark.parametrize("method", ["tell", "tell_beside"])
 def test_a_message_in_progress_can_call_an_object_that_stops_too(kind, how, method, monkeypatch):
     monkeypatch.setattr(keys, "PARTITIONS", 4)  # so that partitions wait for each other
 
@@ -267,7 +269,8 @@ def test_a_message_in_progress_can_call_an_object_that_stops_too(kind, how, meth
             refs = await stage.each(lambda one: stage.sim.start(CLIENT, stage.ref(one)), callees)
             calls = [stage.call(one, method, ref, 8) for one, ref in zip(callers, refs, strict=True)]
             await stage.sim.run_for(0.1)
-            assert await stop(stage, how) < 10
+            by_turns = (how, method) == ("deploy", "tell_beside")  # a partition opens for 4 s at a time
+            assert await stop(stage, how) < (14 if by_turns else 10)
             await asyncio.gather(*calls)
             found = Counter(map(tuple, (await stage.ask("read")).values()))
             assert found == {("first", "has told"): 8, ("first", "told"): 8, ("first",): 8}
@@ -328,6 +331,144 @@ def test_a_message_in_progress_can_call_an_object_that_has_never_run(kind, how):
             await asyncio.gather(*calls)
             assert await stage.ask("read") == stage.all_are(["first", "has told"])
             assert await stage.ask("read", subjects=new) == {one.key: ["told"] for one in new}
+
+    simulate(main)
+
+
+@long
+@each_kind
+@pytest.mark.parametrize("sender", [CLIENT, FIRST])
+def test_a_slow_message_at_the_end_of_a_backlog_does_not_cost_the_state(kind, sender):
+    async def main():
+        async with crowd(kind, 1) as stage:
+            (one,) = stage.subjects
+
+            async def cast():
+                ref = await stage.ref(one, sender)
+                for job, takes_s in enumerate([2] * 10 + [15]):
+                    ref.cast(one.cls.work, job, takes_s)
+
+            await stage.sim.start(sender, cast())
+            await stage.sim.run_for(0.1)
+            await stop(stage, "last")
+            await stage.sim.run_for(40)
+            done = await stage.call(one, "read")
+            assert done[:2] == ["first", 0]
+            assert sender == FIRST or done == ["first", *range(11)]
+
+    simulate(main)
+
+
+@long
+@each_kind
+@pytest.mark.parametrize("how", ["deploy", "last", "all"])
+def test_a_message_of_ten_seconds_survives_a_drain_of_ten(kind, how):
+    async def main():
+        async with crowd(kind, 4, workers=workers_for(how)) as stage:
+            if how == "deploy":
+                await stage.start(SECOND)
+            calls = asyncio.ensure_future(stage.ask("work", 0, 10))
+            await stage.sim.run_for(0.01)
+            await stop(stage, "all" if how == "all" else "last", drain_s=10)
+            await calls
+            assert await stage.ask("read") == stage.all_are(["first", 0])
+
+    simulate(main)
+
+
+@long
+@each_kind
+def test_the_last_node_handles_the_backlog_of_a_sender_that_is_gone(kind):
+    async def main():
+        async with crowd(kind, 1) as stage:
+            (one,) = stage.subjects
+            stage.sim.configure(SECOND, weight=0)
+            await stage.start(SECOND)
+            await cast_from(SECOND, stage, 12, 1)
+            await stage.sim.stop(SECOND)
+            await stop(stage, "last")
+            assert await stage.call(one, "read") == ["first", *range(12)]
+
+    simulate(main)
+
+
+class Reluctant(Worker):
+    async def hand_over(self):
+        await asyncio.sleep(2)
+        return self.done
+
+
+@long
+@each_kind
+def test_a_backlog_does_not_go_on_if_saving_has_used_its_time(kind):
+    async def main():
+        async with crowd(kind, 1, Reluctant) as stage:
+            await cast_from(FIRST, stage, 5, 8.5)
+            assert await stop(stage, "last") < 14
+            assert await stage.ask("read") == stage.all_are(["first", 0])
+
+    simulate(main)
+
+
+class Caller(quorate.GenServer):
+    """Crashes if its call times out."""
+
+    async def ask(self, other, within_s, *call):
+        return await other.within(within_s).call(*call)
+
+    @quorate.reentrant
+    async def ask_beside(self, other, within_s, *call):
+        return await self.ask(other, within_s, *call)
+
+
+def keep_calling(stage, one, jobs, within_s, method, *args, by=Caller.ask, pause_s=0):
+    """A process on a node that stays calls an object once for each job."""
+
+    async def use():
+        caller, ref = await stage.sim.node(CLIENT).start(Caller), await stage.ref(one)
+        for job in range(jobs):
+            await asyncio.sleep(pause_s)
+            await caller.within(100).call(by, ref, within_s, method, job, *args)
+
+    return stage.sim.start(CLIENT, use())
+
+
+@long
+@pytest.mark.parametrize("kind", ["partitioned", "entity"])
+@pytest.mark.parametrize("by", [Caller.ask, Caller.ask_beside])
+def test_an_idle_object_answers_processes_while_its_partition_waits_for_others(kind, by, monkeypatch):
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+
+    async def main():
+        async with crowd(kind, 3) as stage:
+            idle, *busy = stage.subjects
+            users = [keep_calling(stage, idle, 60, 2, Worker.note, by=by, pause_s=0.5)]
+            for one in busy:
+                users.append(keep_calling(stage, one, 2, 90, Worker.work, 20, by=by))
+                await stage.sim.run_for(3)
+            assert await stop(stage, "deploy") < 20
+            await asyncio.gather(*users)
+            assert await stage.call(idle, "read") == ["first", *range(60)]
+            assert await stage.ask("read", subjects=busy) == {one.key: ["first", 0, 1] for one in busy}
+
+    simulate(main)
+
+
+@long
+def test_overlapping_calls_of_processes_do_not_keep_a_partition_from_moving(monkeypatch):
+    monkeypatch.setattr(keys, "PARTITIONS", 1)
+
+    async def main():
+        async with crowd("entity", 5) as stage:
+            slow, *others = stage.subjects
+            users = [stage.call(slow, "rest", 10)]
+            for one in others:
+                users.append(keep_calling(stage, one, 25, 5, Worker.work, 1.2))
+                await stage.sim.run_for(0.3)
+            assert await stop(stage, "deploy") < 12
+            await asyncio.gather(*users)
+            found = await stage.ask("read", subjects=others)
+            assert found == {one.key: ["first", *range(25)] for one in others}
 
     simulate(main)
 

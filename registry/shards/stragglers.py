@@ -1,0 +1,81 @@
+"""The messages for which a shard waits before it moves. While they are in progress, its other objects can answer calls.
+
+Those calls may become the next stragglers. But each round of stragglers marks a method as slow, and no call of a slow method is let in.
+So the shard comes to rest.
+"""
+
+from collections.abc import Iterable
+from math import inf
+from typing import NamedTuple
+
+from .activation import Activation
+from .intake import method_of
+from .message import Message
+
+SLOW_S = 3.0  # a caller of such a method needs more than the default timeout anyway
+
+
+class Seen(NamedTuple):
+    """A message that was first seen in progress at the time `since`."""
+
+    activation: Activation
+    message: object
+    since: float
+
+    def goes_on(self) -> bool:
+        return _message_of(self.activation) is self.message
+
+
+class Stragglers:
+    """Those of one attempt to bring a shard to rest."""
+
+    def __init__(self) -> None:
+        self._seen: dict[bytes, Seen] = {}
+        self._round: dict[bytes, Seen] = {}
+        self._slow: set[str] = set()
+        self._first_look = inf
+
+    def look(self, activations: Iterable[Activation], now: float) -> None:
+        """The shard has held its messages for a while, and is not at rest."""
+        self._first_look = min(self._first_look, now)
+        old = {key: one for key, one in self._seen.items() if one.goes_on()}
+        self._seen = {
+            one.key: old.get(one.key) or Seen(one, message, now)
+            for one in activations
+            if (message := _message_of(one)) is not None
+        }
+        self._slow.update(method_of(one.message) for one in old.values() if now - one.since >= SLOW_S)
+        left = self._left()
+        if not left:
+            self._slow.update(method_of(one.message) for one in self._round.values())
+        self._round = left or (self._seen if now == self._first_look else old)
+
+    def close(self) -> None:
+        """Let no further call in."""
+        self._round = {}
+
+    def latest_start(self) -> float:
+        """When the newest message in progress began, of those that were let in."""
+        starts = (one.since for one in self._seen.values() if one.since > self._first_look and one.goes_on())
+        return max(starts, default=-inf)
+
+    def passing(self, waiting: Iterable[tuple[bytes, Iterable[Message]]]) -> set[Message]:
+        """Of the messages that wait for each key, return those that are not slow, and are not behind a slow one."""
+        left, passing = self._left(), set[Message]()
+        slow = self._slow.union(method_of(one.message) for one in left.values())
+        for key, messages in waiting if left else ():
+            for message in () if key in left else messages:
+                if message.request.method in slow:
+                    break
+                passing.add(message)
+        return passing
+
+    def _left(self) -> dict[bytes, Seen]:
+        return {key: one for key, one in self._round.items() if one.goes_on()}
+
+
+def _message_of(one: Activation) -> object:
+    """The message in progress, unless it is reentrant."""
+    if one.server is None or one.control is None or not one.control.cell.scheduled:
+        return None
+    return one.control.cell.last_message()
