@@ -135,7 +135,10 @@ def accept_states(
     access: Access = ACCESS,
     json: Json = False,
 ) -> None:
-    """Take a node's state store over for its cluster, and go on with whatever states it has."""
+    """Take a node's state store over for its cluster, and go on with whatever states it has.
+
+    It needs --node also with --store, because nodes may differ in their state stores.
+    """
     hidden, lacks = _hidden_states(at, access)
     question = (
         f"{lacks}. Lock any other cluster out of the state store, and treat states that it lacks as empty?"

@@ -20,6 +20,7 @@ log = logging.getLogger("quorate.registry")
 
 IDLE_S = 30.0
 RETRY_S = 2.0  # between two probes, at least
+FIRST_RETRY_S = 0.25  # while the node joins its cluster
 FAILURES = 3  # of probes in a row, after which a database that has worked counts as unusable
 FIRST_REPLY_S = 1.0  # for which `Node.ready` waits for the first probe
 
@@ -32,7 +33,7 @@ class Availability:
         self._clock = clock
         self._name = f"the state store ({tenancy.database.name})"
         self._doubted = asyncio.Event()
-        self._probed = asyncio.Event()  # the first probe has ended
+        self._probed = asyncio.Event()  # the first result is there
         self._failures_left = 1  # a database that has never worked gets no patience
         self._why = ""
         self.why_restart = ""  # the problem of the last probe, if only a restart can cure it
@@ -58,14 +59,15 @@ class Availability:
         while True:
             write = self._doubted.is_set()
             self._doubted.clear()
-            await self._probe(write=write)
-            self._probed.set()
-            await sleep(self._clock, RETRY_S)
+            if await self._probe(write=write):
+                self._probed.set()
+            await sleep(self._clock, RETRY_S if self._probed.is_set() else FIRST_RETRY_S)
             with suppress(TimeoutError):
                 async with timeout(self._clock, IDLE_S - RETRY_S):
                     await self._doubted.wait()
 
-    async def _probe(self, *, write: bool) -> None:
+    async def _probe(self, *, write: bool) -> bool:
+        """Returns whether it has a result."""
         try:
             async with timeout(self._clock, ASK_S):
                 await self._tenancy.probe(write=write)
@@ -73,6 +75,7 @@ class Availability:
             self._failed(f"{self._name} cannot be used: {problem}", needs_restart=problem.needs_restart)
         except StoreError:  # the coordination store's trouble says nothing of the database
             self.doubt()
+            return False
         except StateUnavailable as error:
             self._failed(str(error))
         except TimeoutError:
@@ -84,6 +87,7 @@ class Availability:
             if self._why:
                 log.info("%s can be used again", self._name)
             self._failures_left, self._why, self.why_restart = FAILURES, "", ""
+        return True
 
     def _failed(self, why: str, *, needs_restart: bool = False) -> None:
         self.why_restart = why if needs_restart else ""

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import cast
 
+from quorate.consensus.engines.sql.port import Identifiable
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
 
@@ -23,6 +24,7 @@ class CheckedStore(ABC):
     """A `StateStore` that can also say whether it still has the earlier writes of an owner."""
 
     name: str
+    expects_states: Callable[[], Awaitable[bool]] | None = None
 
     @abstractmethod
     async def fence(self, owner: bytes) -> Fence | None: ...
@@ -52,6 +54,10 @@ class CheckedStore(ABC):
     async def accept_losses(self) -> None:
         """From now on, states that were lost one by one are empty. Only a store that can lose single states overrides this."""
         return
+
+    def serve(self, expects_states: Callable[[], Awaitable[bool]]) -> None:
+        """Begin to serve a cluster. The function says whether that has stored states in a database of this kind."""
+        self.expects_states = expects_states
 
     async def known(self, owners: Sequence[bytes]) -> list[bytes]:
         """Those of these owners that have a fence."""
@@ -108,6 +114,13 @@ class Adapted(CheckedStore):
 
     async def close(self) -> None:
         """The store belongs to the user."""
+
+    async def identities(self) -> Sequence[str]:
+        return await self._store.identities() if isinstance(self._store, Identifiable) else ()
+
+    def serve(self, expects_states: Callable[[], Awaitable[bool]]) -> None:
+        if isinstance(self._store, CheckedStore):
+            self._store.serve(expects_states)
 
     async def accept_losses(self) -> None:
         if isinstance(self._store, CheckedStore):

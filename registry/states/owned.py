@@ -115,19 +115,16 @@ class Stores:
         own = Place(
             (self.reminders if states is None else states).name, where if isinstance(where, str) else ""
         )
-        self.setting = StatesSetting(store, own, self._knows_cluster)
         if isinstance(states, VoterStates):
             self.states = states
         elif states is not None:
             self.states = database = checked(states)
-            self.tenancy = Tenancy(database, store, clock, task, self.setting)
+            self.tenancy = Tenancy(database, store, clock, task, own)
             self.availability = Availability(self.tenancy, clock)
+        self.setting = StatesSetting(store, own) if self.tenancy is None else self.tenancy.setting
         save_all = save_all_of(self.reminders if states is None else states)
         self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))
         self._report_at = -inf
-
-    async def _knows_cluster(self, stored: bool) -> bool:
-        return self.tenancy is None or await self.tenancy.knows_cluster(stored)
 
     async def _commit(self, save_all: SaveAll, batch: "Batch") -> None:
         owners, writes = batch

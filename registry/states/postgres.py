@@ -1,5 +1,7 @@
 """States in PostgreSQL, in two tables that are created at the first use, and never later. Needs `quorate[postgres]`.
 
+A read creates none if the cluster has stored states, because a restore may have dropped the tables. It finds nothing then.
+
 Each write is one statement, so a paused node locks no row. It leaves out what is locked, so one owner cannot hold up the others.
 A node has few connections (`postgres_lines.py`), so concurrent reads share a statement, and so do concurrent claims.
 """
@@ -21,7 +23,7 @@ from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, Contended
 from quorate.consensus.engines.sql.postgres_line import Connection
 from quorate.consensus.engines.sql.postgres_lines import Lines, must_wait, patiently
-from quorate.consensus.engines.sql.postgres_schema import entrance, find, quoted
+from quorate.consensus.engines.sql.postgres_schema import entrance, find, identify, quoted
 from quorate.consensus.engines.sql.postgres_url import PostgresUrl, read_url
 from quorate.core import RealClock
 from quorate.registry.records.batcher import Batcher
@@ -72,10 +74,15 @@ class PostgresStates(CheckedStore):
     async def read(self, owner: bytes, key: bytes) -> State:
         return await patiently(lambda: self._states.ask((owner, key)))
 
+    async def identities(self) -> Sequence[str]:
+        schema = self._schema or await self._find_tables()
+        return await patiently(lambda: self._reads.run(lambda connection: identify(connection, schema)))
+
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
         after = b""
         while True:
-            [(_, keys)] = await patiently(partial(self._fetch, sql.KEYS, owner, after, KEYS_AT_ONCE))
+            rows = await patiently(partial(self._fetch, sql.KEYS, owner, after, KEYS_AT_ONCE))
+            keys: Sequence[bytes] = rows[0][1] if rows else ()
             yield keys
             if len(keys) < KEYS_AT_ONCE:
                 return
@@ -111,6 +118,8 @@ class PostgresStates(CheckedStore):
         return [(fences.get(place), parts) for place, parts in enumerate(states, 1)]
 
     async def _fetch(self, query: str, *arguments: object) -> Any:
+        if not self._has_seen_tables and await self._lacks_expected_tables():
+            return []
         schema = self._schema or await self._find_tables()
         statement = sql.reading(quoted(schema), query)
         rows = await self._reads.run(lambda connection: connection.read(statement, schema, *arguments))
@@ -160,6 +169,13 @@ class PostgresStates(CheckedStore):
         rows = await self._writes.run(lambda connection: connection.fetch(statement, *columns), writes=True)
         stored = set(rows[0][0])
         return [place in stored for place in range(1, len(writes) + 1)]
+
+    async def _lacks_expected_tables(self) -> bool:
+        if self.expects_states is None:
+            return False
+        _, exists = await self._writes.run(lambda one: find(one, self._url.schemas, "quorate_fences"))
+        self._has_seen_tables |= exists
+        return not exists and await self.expects_states()
 
     async def _find_tables(self) -> str:
         async with self._finding:

@@ -5,6 +5,7 @@ sk/<name>  the fence of a recent write that a database has confirmed; or empty
 sb/        the id by which a database knows this cluster, unless the cluster has a log
 sb/states  [name, address, session of the writer] of the cluster's state store; see `setting.py`
 sb/copy    the original of this log uses that state store; see `lineage.py`
+sb/challenge  empty; see `challenge.py`
 """
 
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from .port import Fence
 CLUSTER_ID = b"sb/"
 SETTING = b"sb/states"
 IS_COPY = b"sb/copy"
+CHALLENGE = b"sb/challenge"
 
 
 @dataclass(frozen=True, slots=True)

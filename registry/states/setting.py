@@ -5,13 +5,14 @@ several addresses, and because earlier releases wrote no record:
 
 * The cluster's store is of the kind that most owners have used, and has their fences.
 * While nothing is stored, it is that of the running nodes. If none uses one, the next node chooses.
+* A copy has the fences too. So a database at another address must show a new write of the running nodes (`challenge.py`). If none
+  runs, it must have the last writes that the coordination store knows of.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from quorate.consensus import KeyValue, Put, Store, unchanged
 from quorate.core import Codec, DecodeError, pack, slices, unpack
@@ -33,14 +34,26 @@ class Place(NamedTuple):
         return self.where or self.name
 
 
+class Evidence(Protocol):
+    """What a node's database shows."""
+
+    async def knows_cluster(self, stored: bool) -> bool:
+        """Whether it has the cluster's states or, if none are `stored`, its id."""
+        ...
+
+    async def is_current(self, held: bool) -> bool:
+        """Whether it has the cluster's latest writes. `held` says that other nodes run with the recorded state store."""
+        ...
+
+
 class StatesSetting:
     """Compares one node's state store with its cluster's. Methods raise what the stores raise.
 
-    `knows_cluster(stored)` says whether the node's database has the cluster's states or, if none are `stored`, its id.
+    `evidence` is None if the states are inside the cluster.
     """
 
-    def __init__(self, store: Store, own: Place, knows_cluster: Callable[[bool], Awaitable[bool]]) -> None:
-        self._store, self.own, self._knows_cluster = store, own, knows_cluster
+    def __init__(self, store: Store, own: Place, evidence: Evidence | None = None) -> None:
+        self._store, self.own, self._evidence = store, own, evidence
         self._lock = asyncio.Lock()
         self._agreed: KeyValue | None = None
 
@@ -74,6 +87,7 @@ class StatesSetting:
         if recorded == own:
             return None
         held = item is not None and await self._is_held(item)
+        has_address = recorded is not None and recorded.name == own.name
         if used:
             name = own.name if used[own.name] == max(used.values()) else used.most_common(1)[0][0]
             if recorded is None or recorded.name != name:
@@ -81,9 +95,14 @@ class StatesSetting:
                 if recorded is not None and used[recorded.name] == used[name]:
                     return recorded
                 recorded, held = Place(name, f"another database ({name})" if name == own.name else ""), False
-        binds = bool(used) or held
-        if recorded and binds and (recorded.name != own.name or not await self._knows_cluster(bool(used))):
-            return recorded
+        if recorded and (used or held):
+            if recorded.name != own.name:
+                return recorded
+            if (evidence := self._evidence) is not None:
+                if not await evidence.knows_cluster(bool(used)):
+                    return recorded
+                if has_address and not await evidence.is_current(held):
+                    return recorded
         if held:
             self._agreed = item
         else:

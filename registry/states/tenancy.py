@@ -19,25 +19,27 @@ The record decides who may raise fences. The fences alone keep the states right,
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from heapq import nlargest
 from itertools import count, islice
 from typing import Any
 
-from quorate.consensus import MemoryStore, NoQuorum, Put, Store, absent
+from quorate.consensus import KeyValue, MemoryStore, NoQuorum, Put, Store, absent
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.core import Clock, sleep, timeout
+from quorate.core import Clock, sleep, slices, timeout
 from quorate.hashing import hash64
 from quorate.registry.errors import StaleFence, StateUnavailable
-from quorate.registry.records.keys import STORED
+from quorate.registry.records.keys import IN_USE, STORED
 
-from .checked import Adapted, CheckedStore
+from .challenge import Challenge
+from .checked import LOWEST, Adapted, CheckedStore
 from .lineage import Lineage
 from .port import Fence
-from .records import CLUSTER_ID, Stored
-from .setting import StatesSetting
+from .records import CLUSTER_ID, Stored, fence_in
+from .setting import AT_ONCE, Place, StatesSetting
 
 log = logging.getLogger("quorate.registry")
 
@@ -61,12 +63,11 @@ class Tenancy:
         store: Store,
         clock: Clock,
         task: Callable[[Coroutine[Any, Any, None]], object],
-        setting: StatesSetting,
+        place: Place,
     ) -> None:
-        self._setting = setting
-        self._lineage = (
-            Lineage(database, setting.own.where, store, clock) if isinstance(store, SqlStore) else None
-        )
+        self.setting = StatesSetting(store, place, self)
+        self._lineage = Lineage(database, place.where, store, clock) if isinstance(store, SqlStore) else None
+        self._challenge = Challenge(database, store, clock)
         self.database = database
         self._store = store
         self._clock = clock
@@ -83,7 +84,9 @@ class Tenancy:
     def open(self) -> None:
         """Record a lasting cluster now, so that the database is protected before its first use."""
         if self._lasting:
+            self.database.serve(self._expects_states)
             self._task(self._record())
+            self._task(self._challenge.keep_responding(self.setting.agrees))
         if self._lineage is not None:
             self._task(self._lineage.keep_beating())
 
@@ -121,6 +124,8 @@ class Tenancy:
         async with self._lock:
             last = await self.database.fence(TENANT)
             if last is not None and last.ownership == await self._cluster_id():
+                if self._lineage is not None:
+                    self._lineage.forget_names()
                 if refusal := await self._refusal_of_copy(last):
                     raise StateUnavailable(refusal)
                 self._refused = None
@@ -132,6 +137,8 @@ class Tenancy:
             raise StateUnavailable(self._refusal())
         if self._refused is not None:
             await self.require(self._refused)
+        elif last is None and self._lasting and await self._expects_states():
+            await self.require(TENANT)
         elif self._unchecked is not None:  # perhaps the record could not be written
             with suppress(StateUnavailable):
                 await self.require(self._unchecked)
@@ -144,11 +151,45 @@ class Tenancy:
                 await self._lineage.enter(tenant, by_force=True)
 
     async def knows_cluster(self, stored: bool) -> bool:
-        """See `StatesSetting`."""
+        """See `Evidence`."""
         if stored:
             return await self._has_own_states()
         last = await self.database.fence(TENANT)
         return last is not None and last.ownership == await self._cluster_id()
+
+    async def is_current(self, held: bool) -> bool:
+        """See `Evidence`."""
+        if held:
+            return await self._challenge.is_met()
+        if not await self._lacks_writes():
+            return True
+        # If the log is a copy too, the states may just have been copied first.
+        tenant = await self.database.fence(TENANT)
+        return self._lineage is not None and tenant is not None and not await self._lineage.knows_log(tenant)
+
+    async def _lacks_writes(self) -> bool:
+        latest = list[KeyValue]()
+        async for some in self._stored_here():
+            written = [item for item in some if item.value]
+            latest = nlargest(SAMPLE, latest + written, key=lambda item: item.mod_revision)
+        for item in latest:
+            last = await self.database.fence(item.key.removeprefix(IN_USE))
+            if (last or LOWEST) < (fence_in(item) or LOWEST):
+                return True
+        return False
+
+    async def _expects_states(self) -> bool:
+        return any([bool(some) async for some in self._stored_here()])
+
+    async def _stored_here(self) -> AsyncIterator[list[KeyValue]]:
+        """The records `IN_USE` of the owners that have used a database of this kind."""
+
+        def is_here(item: KeyValue) -> bool:
+            record = self._store.peek(STORED + item.key.removeprefix(IN_USE)).value
+            return Stored.decode(record).store == self.database.name
+
+        async for some in slices(await self._store.range(IN_USE), AT_ONCE):
+            yield list(filter(is_here, some))
 
     async def _check(self, owner: bytes) -> str:
         """Returns why this cluster may not use the database, or ""."""
@@ -156,13 +197,25 @@ class Tenancy:
         if last is not None and last.ownership == own:
             return await self._refusal_of_copy(last)
         if await self._may_follow(last, owner):
-            if refusal := await self._setting.refusal():
+            if refusal := await self.setting.refusal() or await self._refusal_of_empty():
                 return refusal
             with suppress(StaleFence):  # another cluster was faster
                 return await self._refusal_of_copy(await self._follow(last))
         return self._refusal()
 
+    async def _refusal_of_empty(self) -> str:
+        """A restore may be about to fill the database, and would fail on a record."""
+        if not self._lasting or not await self._expects_states() or await self._has_own_states():
+            return ""
+        return (
+            f"the cluster's state was kept in {self.database.name}, but this node's store does not have it. Correct `states`, "
+            "or restore it. If it is lost, run `quorate accept-states`"
+        )
+
     async def _refusal_of_copy(self, tenant: Fence) -> str:
+        """Of the states, or of the log."""
+        if refusal := await self.setting.refusal():
+            return refusal
         if self._lineage is None or await self._lineage.enter(tenant):
             return ""
         return (

@@ -103,6 +103,15 @@ class KnowsReaders(Protocol):
 
 
 @runtime_checkable
+class Identifiable(Protocol):
+    """A database, of the log or of states, that may have several addresses."""
+
+    async def identities(self) -> Sequence[str]:
+        """Ask the server for names that a copy does not have. Two addresses with a name in common lead to one database."""
+        ...
+
+
+@runtime_checkable
 class LogDatabase(Protocol):
     """One node's access to the database. It connects when needed, and again after a failure.
 

@@ -25,7 +25,7 @@ from .port import FORMAT, DatabaseProblem, Identity, Password, Row, SnapshotId, 
 from .postgres_connector import INCOMPLETE
 from .postgres_line import Connection, Line
 from .postgres_lines import Lines, patiently
-from .postgres_schema import OUTDATED, READERS, creation, find, find_log, quoted, upgrade
+from .postgres_schema import OUTDATED, READERS, creation, find, find_log, identify, quoted, upgrade
 from .postgres_url import read_url
 
 log = logging.getLogger("quorate.consensus")
@@ -98,6 +98,10 @@ class PostgresLog:
                 "roles that it is a member of"
             )
         return Identity(head["cluster"], head["cookie"].decode())
+
+    async def identities(self) -> Sequence[str]:
+        schema = self._schema or await self._find(self._main)
+        return await self._main.run(lambda connection: identify(connection, schema))
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._hints.report_to(changed)

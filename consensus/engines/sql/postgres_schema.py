@@ -206,6 +206,16 @@ AND NOT (has_table_privilege(r.oid, c.oid, 'UPDATE') AND (
         AND NOT pg_has_role(node.oid, relowner, 'MEMBER') AND pg_has_role(node.oid, r.oid, 'USAGE'))
 )) ORDER BY 1 LIMIT 10
 """
+_MAY_READ_SYSTEM = "SELECT has_function_privilege('pg_control_system()', 'EXECUTE')"
+_SYSTEM = "(pg_control_system()).system_identifier"
+# The first is the same on each interface of the server, and the second outlasts a restart. A clone of the disk has the same
+# system identifier, so the second also says where the server listens.
+_IDENTITIES = """
+SELECT concat_ws(' ', oid, $1::text, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint),
+    concat_ws(' ', oid, $1::text, {system}, current_setting('port'),
+        CASE WHEN NOT inet_server_addr() <<= ANY (ARRAY['127.0.0.0/8', '::1']::inet[]) THEN inet_server_addr() END)
+FROM pg_database WHERE datname = current_database()
+"""
 
 
 def quoted(name: str) -> str:
@@ -226,6 +236,13 @@ async def find_log(connection: Any, path: Sequence[str]) -> tuple[str, bool]:
     Another client of a pooler may have left its own on the connection. Nodes that followed them would found a second cluster.
     """
     return _chosen(await connection.fetch(_FIND.format(path=_PATH_AT_LOGIN), path, "quorate_head"))
+
+
+async def identify(connection: Any, schema: str) -> list[str]:
+    """See `Identifiable`."""
+    [(may_read,)] = await connection.fetch(_MAY_READ_SYSTEM)
+    [(run, system)] = await connection.fetch(_IDENTITIES.format(system=_SYSTEM if may_read else "0"), schema)
+    return [run, system] if may_read else [run]
 
 
 def _chosen(found: Sequence[Any]) -> tuple[str, bool]:
