@@ -10,7 +10,7 @@ it is deleted when the session ends. (The model is etcd's, https://etcd.io/docs/
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
+from typing import Generic, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from quorate.core import record
 
@@ -241,6 +241,15 @@ class Session(Protocol):
         ...
 
 
+@runtime_checkable
+class WatchesRenewals(Protocol):
+    """A `Store` in which only running nodes end sessions. A node may find there the session of a holder that died long ago."""
+
+    def awaits_renewal(self, session: int) -> bool:
+        """Whether this node is still finding out if the holder of a session lives. That takes about one lifetime at most."""
+        ...
+
+
 class Store(Protocol):
     """A replicated map with revisions. Call its methods on the loop of the node that owns it.
 
@@ -288,13 +297,6 @@ class Store(Protocol):
 
     async def sessions(self, *, timeout_s: float | None = None) -> list[SessionInfo]:
         """Linearizable read of the sessions that are alive, sorted by id."""
-        ...
-
-    def awaits_renewal(self, session: int) -> bool:
-        """Whether this node is still finding out if the holder of a session lives. That ends within the session's lifetime.
-
-        A database ends no session by itself. So one that a node finds at its start may be that of a holder that died long ago.
-        """
         ...
 
     def age_s(self) -> float:

@@ -8,7 +8,7 @@ While a claim is valid, no other process can own the name. Concurrent registrati
 import asyncio
 import itertools
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -30,6 +30,7 @@ from quorate.consensus import (
     created_at,
     unchanged,
 )
+from quorate.consensus.store import WatchesRenewals
 from quorate.core import (
     BackgroundTasks,
     Backlog,
@@ -89,6 +90,9 @@ class StrongNames:
         self._kernel = node.kernel
         self._codec = node.kernel.codec
         self._store = store
+        self._awaits_renewal: Callable[[int], bool] = (
+            store.awaits_renewal if isinstance(store, WatchesRenewals) else lambda _: False
+        )
         self._cache: dict[bytes, tuple[KeyValue, Entry]] = {}
         self._tasks = tasks
         self._clock = node.runtime.clock
@@ -113,7 +117,7 @@ class StrongNames:
 
     async def lookup(self, key: bytes, timeout_s: float | None = None) -> Entry | None:
         item = await self._store.get(key, timeout_s=timeout_s)
-        if item is not None and self._store.awaits_renewal(item.session):
+        if item is not None and self._awaits_renewal(item.session):
             with suppress(TimeoutError):
                 async with timeout(self._clock, timeout_s):
                     await self._renewal_or_end(item.session)
@@ -167,7 +171,7 @@ class StrongNames:
                 return await self._register_in_turn(key, asked, timeout_s)
             except NameTaken:
                 item = self._store.peek(key).value
-                if item is None or not self._store.awaits_renewal(item.session):
+                if item is None or not self._awaits_renewal(item.session):
                     raise
             await self._renewal_or_end(item.session)
 
@@ -594,7 +598,7 @@ class StrongNames:
 
     async def _renewal_or_end(self, session: int) -> None:
         """Wait until it is known whether the holder of a session lives. That takes one lifetime at most."""
-        while self._store.awaits_renewal(session):
+        while self._awaits_renewal(session):
             await sleep(self._clock, RETRY_S / 4)
 
     async def _session_id(self, timeout_s: float | None) -> int:

@@ -137,9 +137,6 @@ class StoreClient(ABC):
     @abstractmethod
     def status(self) -> StoreStatus: ...
 
-    def awaits_renewal(self, session: int) -> bool:
-        return False
-
     def leads(self) -> bool:
         return False
 

@@ -67,6 +67,11 @@ class Sessions:
         """Whether this node's copy has this session."""
         return self._mirror.records.get(session_key(session)) is not None
 
+    def is_unproven(self, session: int) -> bool:
+        """Whether a session exists, but has not been renewed since this node opened its own."""
+        sign = self._mirror.records.get(sign_key(session))
+        return sign is not None and (sign.mod_revision < self._opened or sign.value != ALIVE)
+
     async def carry_out(self, command: bytes, deadline: float) -> tuple[Outcome, float]:
         """Open or close a session for a `SessionKeeper`. Returns the outcome, and when it was first requested. Raises `StoreError`s."""
         match commands.decode(command):

@@ -204,7 +204,7 @@ class EtcdStore:
         return self._watches.add(prefix, callback, self._mirror.revision)
 
     def awaits_renewal(self, session: int) -> bool:
-        return False
+        return self.session.valid() and self._sessions.is_unproven(session)
 
     def leads(self) -> bool:
         item = self._mirror.records.get(LEADER)

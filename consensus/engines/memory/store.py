@@ -198,9 +198,6 @@ class MemoryStore:
     def watch(self, prefix: bytes, callback: WatchCallback) -> Subscription:
         return self._watches.add(prefix, callback, self._view_revision)
 
-    def awaits_renewal(self, session: int) -> bool:
-        return False
-
     def leads(self) -> bool:
         return self._backend.leader is self
 
