@@ -373,7 +373,7 @@ def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -
                 await singles.soon(known.call(Ledger.add, 1))
             long = asyncio.ensure_future(cart(singles, third, keys[0]).call(Cart.rest))
             await singles.clock.pass_time(0.1)
-            draining = asyncio.ensure_future(singles[owner].drain(120.0 if link_drops else 30.0))
+            draining = asyncio.ensure_future(singles[owner].drain(90.0 if link_drops else 30.0))
             if link_drops:
                 await singles.clock.pass_time(5.0)
                 singles.wire.cut_off(singles.full(owner))
