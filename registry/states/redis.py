@@ -180,6 +180,14 @@ class RedisStates(CheckedStore):
             if await self._delete(_keys(owner), [fence.text()], client) != DONE:
                 raise stale(self, fence)
 
+    async def identities(self) -> Sequence[str]:
+        """Redis has none that outlasts a restart."""
+        async with self._server() as client:
+            with suppress(ResponseError, KeyError):  # the user may lack the permission
+                run = (await client.info("server"))["run_id"]
+                return [f"{run} {client.connection_pool.connection_kwargs.get('db', 0)}"]
+        return ()
+
     async def accept_losses(self) -> None:
         async with self._server() as client:
             async for owner, key in self._scan(client, "parts:*"):
