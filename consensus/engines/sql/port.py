@@ -26,7 +26,7 @@ Password = Callable[[], str | Awaitable[str]]
 """Returns the password for one login."""
 
 
-class DatabaseProblem(StoreError):
+class DatabaseProblem(StoreError, OSError):
     """A statement failed. The text names the cause, and the cure if there is one, but never a password.
 
     `in_doubt`: it may have had its effect, or may still have it. `lasting`: waiting does not help, as with a wrong password,
