@@ -8,16 +8,14 @@ A node has few connections (`postgres_lines.py`), so concurrent reads share a st
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import asyncpg
 
-from quorate.consensus.engines.sql.limits import within
 from quorate.consensus.engines.sql.port import DatabaseProblem, LogDatabase, Password
 from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, Contended
@@ -25,21 +23,17 @@ from quorate.consensus.engines.sql.postgres_line import Connection
 from quorate.consensus.engines.sql.postgres_lines import Lines, must_wait, patiently
 from quorate.consensus.engines.sql.postgres_schema import entrance, find, identify, quoted
 from quorate.consensus.engines.sql.postgres_url import PostgresUrl, read_url
-from quorate.core import RealClock
-from quorate.registry.records.batcher import Batcher
 
 from . import postgres_schema as sql
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
+from .shared import Shared
 
 log = logging.getLogger("quorate.registry")
 
-Q = TypeVar("Q")
-R = TypeVar("R")
 State = tuple[Fence | None, dict[bytes, bytes]]
 
 READS_AT_ONCE, CLAIMS_AT_ONCE = 16, 120
-SHARED_S = 10.0  # for a statement that has several callers
 
 
 class PostgresStates(CheckedStore):
@@ -57,8 +51,8 @@ class PostgresStates(CheckedStore):
         if isinstance(beside, PostgresLog) and _login(beside.lines.connector.url) == _login(self._url):
             self._lines = beside.lines
         self._reads, self._writes = self._lines.lanes(self._url.connection_limit)
-        self._states = _Shared(self._lines, self._read_all, READS_AT_ONCE)
-        self._claims = _Shared(self._lines, self._claim_all, CLAIMS_AT_ONCE)
+        self._states = Shared(self._lines.start, self._read_all, READS_AT_ONCE)
+        self._claims = Shared(self._lines.start, self._claim_all, CLAIMS_AT_ONCE)
         self._schema = ""  # once the tables are found, it does not change
         self._has_seen_tables = False
         self._finding = asyncio.Lock()
@@ -200,57 +194,6 @@ class PostgresStates(CheckedStore):
 
     def _incomplete(self) -> DatabaseProblem:
         return DatabaseProblem(f"the database {self.where} {INCOMPLETE}")
-
-
-class _Shared(Generic[Q, R]):
-    """Lets concurrent requests share a call of `answer`, which returns a result for each."""
-
-    def __init__(
-        self, lines: Lines, answer: Callable[[Sequence[Q]], Awaitable[Sequence[R]]], most: int
-    ) -> None:
-        self._lines = lines
-        self._answer = answer
-        self._most = most
-        self._asked: dict[asyncio.Future[R | Exception], Q] = {}
-        self._batcher: Batcher[asyncio.Future[R | Exception], list[asyncio.Future[R | Exception]]] | None = (
-            None
-        )
-
-    async def ask(self, request: Q) -> R:
-        if self._batcher is None:
-            self._batcher = Batcher(RealClock(), self._lines.start, self._take, self._send)
-        reply: asyncio.Future[R | Exception] = asyncio.get_running_loop().create_future()
-        self._asked[reply] = request
-        self._batcher.add(reply)
-        try:
-            result = await reply
-        finally:
-            del self._asked[reply]
-        if isinstance(result, Exception):
-            raise result
-        return result
-
-    def close(self) -> None:
-        self._batcher = None
-        for reply in self._asked:
-            if not reply.done():
-                reply.set_result(DatabaseProblem("the state store was closed", in_doubt=True))
-
-    def _take(self, waiting: deque[asyncio.Future[R | Exception]]) -> list[asyncio.Future[R | Exception]]:
-        taken = (waiting.popleft() for _ in range(min(self._most, len(waiting))))
-        return [reply for reply in taken if not reply.done()]
-
-    async def _send(self, replies: list[asyncio.Future[R | Exception]]) -> None:
-        if not replies:
-            return
-        results: Sequence[R | Exception]
-        try:
-            results = await within(RealClock(), SHARED_S, self._answer([self._asked[one] for one in replies]))
-        except Exception as error:  # noqa: BLE001 -- the callers raise it
-            results = [error] * len(replies)
-        for place, reply in enumerate(replies):
-            if not reply.done():
-                reply.set_result(results[place])
 
 
 def _login(url: PostgresUrl) -> PostgresUrl:

@@ -351,7 +351,7 @@ def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
 
 @users
 def test_silent_connections_are_replaced_and_their_processes_ended(place, user, monkeypatch):
-    monkeypatch.setattr("quorate.registry.states.postgres.SHARED_S", 1.0)
+    monkeypatch.setattr("quorate.registry.states.shared.SHARED_S", 1.0)
 
     async def main():
         relay = Relay(place)
