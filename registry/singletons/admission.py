@@ -135,7 +135,7 @@ class Admission:
         name = self._site.node.name
         rival = next((one for one in others if one.node == name), None)
         text = f"another node has the name {name}. Stop that one, or give each node its own name"
-        return rival and Obstacle(rival, NameInUse(text))
+        return None if rival is None else Obstacle(rival, NameInUse(text))
 
     def _other_preset(
         self, seniors: Sequence[Member], lifetimes: Mapping[int, float], own_s: float
