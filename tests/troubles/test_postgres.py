@@ -119,9 +119,10 @@ class Place:
     @asynccontextmanager
     async def without_standby(self):
         await self.admin.execute("ALTER SYSTEM SET synchronous_standby_names = 'away'")
-        await self.admin.execute(
-            "SELECT pg_reload_conf(); CHECKPOINT; CHECKPOINT"
-        )  # the checkpointer applies it
+        await self.admin.execute("SELECT pg_reload_conf()")
+        await self.until("SELECT current_setting('synchronous_standby_names') = 'away'")
+        await self.connect()  # the server accepts it only after it has signalled all its processes
+        await self.admin.execute("CHECKPOINT; CHECKPOINT")  # the checkpointer applies it
         try:
             yield
         finally:
