@@ -59,7 +59,7 @@ print("imported", file=sys.stderr, flush=True)
 async def main():
     timing = quorate.Timing(session_ttl_s=60.0)
     async with quorate.Node(
-        "m@127.0.0.1", cookie=sys.stdin.readline(), cluster=sys.argv[1:], timing=timing, watchdog=True
+        "m@127.0.0.1", cookie=sys.stdin.readline(), cluster=sys.argv[1:], timing=timing, weight=0, watchdog=True
     ):
         await asyncio.Event().wait()
 

@@ -1,4 +1,4 @@
-"""A node of the last release joins new ones, whose large state has records of single rows, and takes that state over.
+"""A node of 0.2.0 joins new ones, whose large state has records of single rows, and takes that state over.
 
 That is also the way back for a single node, as the changelog describes it.
 """
@@ -61,7 +61,12 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(120)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.timeout(120),
+    pytest.mark.parametrize("before", [test_upgrade.SECOND], indirect=True),
+]
 
 
 @contextmanager
@@ -81,7 +86,6 @@ def nodes(tmp_path, workers):
         yield start
 
 
-@pytest.mark.parametrize("before", [test_upgrade.SECOND], indirect=True)
 def test_a_single_node_goes_back_after_an_old_member_has_joined(before, tmp_path):
     with nodes(tmp_path, workers="a") as start:
         new = start("a", ROOT)
