@@ -337,10 +337,12 @@ def test_a_drain_waits_for_a_voter_that_copies() -> None:
             sim.crash("n3")
             sim.replace_disk("n3")
             sim.restart("n3")
-            await sim.start("n3", (await sim.up("n3")).ready())
-            assert not sim.node("n3").health().ready
+            node = await sim.up("n3")
+            while not node.store.session.valid():  # `ready` would also wait for the end of its former session
+                await sim.run_for(0.01)
+            assert "no current replica" in node.health().why
             await sim.start("n1", sim.node("n1").drain())
-            assert sim.node("n3").health().ready
+            assert states_of(node).why_not_current() == ""
 
     simulate(main)
 
