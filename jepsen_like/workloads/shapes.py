@@ -249,6 +249,10 @@ class ShapesWorkload(Workload):
         self._witness.calm = True
         keys = sorted({str(op.key) for op in context.history if op.key in self._kinds})
         await on_all(context, self._probe, list({self._kinds[key]: key for key in keys}.values()))
+        # If the last read created an object, nothing would read what its job saves.
+        started = {op.key for op in context.history.notes("state")}
+        if new := [key for key in keys if key not in started]:
+            await context.on(next(filter(context.ready, context.nodes)), self._probe, new, "at first ")
         await context.sleep(CALL_S)
         await context.on(next(filter(context.ready, context.nodes)), self._probe, keys, "at last ")
 
