@@ -371,7 +371,7 @@ class StrongNames:
             claim = held.claim
             claim.leaving = True
             try:
-                await self._delete(key, claim.fence, timeout_s)
+                deleted = await self._delete(key, claim.fence, timeout_s)
             except UNSETTLED:
                 reachable("names: an unregistration is in doubt")
                 self._give_up(key, claim)
@@ -382,19 +382,19 @@ class StrongNames:
                     self._report_lost(key, held)
                 raise
             self._forget(key, claim)
-            return True
+            return deleted
 
-    async def _delete(self, key: bytes, fence: int, timeout_s: float | None) -> None:
-        """Delete a registration, if it is still there. Concurrent deletions share a transaction."""
+    async def _delete(self, key: bytes, fence: int, timeout_s: float | None) -> bool:
+        """Delete a registration, and return whether it was still there. Concurrent deletions share a transaction."""
         while True:
             session = self._store.session.id or await self._session_id(timeout_s)
             try:
-                await self._deletions.txn(
+                result = await self._deletions.txn(
                     session, [created_at(key, fence)], [Delete(key)], timeout_s=timeout_s
                 )
             except SessionLost:
                 continue
-            return
+            return result.succeeded
 
     def claims(self) -> list[Claim]:
         return [held.claim for held in self._held.values() if held.claim.valid()]

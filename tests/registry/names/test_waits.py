@@ -145,3 +145,15 @@ def test_a_new_node_believes_an_owner_only_if_that_renews_its_session(killed, lo
             assert not node.store.awaits_renewal(claim.session_id)
 
     simulate(main)
+
+
+def test_unregister_does_not_claim_a_name_that_the_database_has_lost():
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql") as sim:
+            await sim.run_for(5)
+            node = sim.node("n1")
+            claim = await sim.start("n1", take(node, "backup"))
+            sim.database.fail_over(lost_s=1)
+            assert await sim.start("n1", node.registry.unregister(claim, timeout_s=30)) is False
+
+    simulate(main)
