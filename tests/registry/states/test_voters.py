@@ -411,6 +411,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 async def trimmed(node: Node) -> None:
+    await node.store.range(RECORDS)  # its copy may lack what another node has written
     await until(lambda: not node.store.peek_range(RECORDS).value)
 
 
