@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import cast
 
-from quorate.consensus.engines.sql.port import Identifiable
+from quorate.consensus.engines.sql.port import Identifiable, LogDatabase
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
 
@@ -53,6 +53,10 @@ class CheckedStore(ABC):
 
     async def accept_losses(self) -> None:
         """From now on, states that were lost one by one are empty. Only a store that can lose single states overrides this."""
+        return
+
+    def count_with(self, log: LogDatabase | None) -> None:
+        """Keep within one limit of connections together with a node's log, if that is in the same kind of database."""
         return
 
     def serve(self, expects_states: Callable[[], Awaitable[bool]]) -> None:

@@ -50,12 +50,17 @@ class PostgresStates(CheckedStore):
         self._lines = self._own_lines = Lines(self._url, password)
         if isinstance(beside, PostgresLog) and _login(beside.lines.connector.url) == _login(self._url):
             self._lines = beside.lines
+        self.count_with(beside)
         self._reads, self._writes = self._lines.lanes(self._url.connection_limit)
         self._states = Shared(self._lines.start, self._read_all, READS_AT_ONCE)
         self._claims = Shared(self._lines.start, self._claim_all, CLAIMS_AT_ONCE)
         self._schema = ""  # once the tables are found, it does not change
         self._has_seen_tables = False
         self._finding = asyncio.Lock()
+
+    def count_with(self, log: LogDatabase | None) -> None:
+        if isinstance(log, PostgresLog):
+            log.lines.take_turns_with(self._lines)
 
     async def fence(self, owner: bytes) -> Fence | None:
         return (await patiently(lambda: self._states.ask((owner, None))))[0]

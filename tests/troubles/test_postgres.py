@@ -27,9 +27,8 @@ pytestmark = pytest.mark.long
 
 IDENTITY = Identity(b"cluster", "a cookie for tests")
 users = pytest.mark.parametrize("user", ["log", "states", "both"])
-ways = pytest.mark.parametrize(
-    ("user", "way"), [("log", "direct"), ("states", "direct"), ("both", "direct"), ("both", "pooled")]
-)
+WAYS = [("log", "direct"), ("states", "direct"), ("both", "direct"), ("both", "pooled")]
+ways = pytest.mark.parametrize(("user", "way"), WAYS)
 
 
 @pytest.fixture(scope="module")
@@ -135,7 +134,8 @@ class Stores:
 
     def __init__(self, user, url):
         self.log = None if user == "states" else PostgresLog(url)
-        self.states = None if user == "log" else state_store(url, beside=self.log)
+        other = "&connect_timeout=9" if user == "two logins" else ""
+        self.states = None if user == "log" else state_store(url + other, beside=self.log)
         self.writes, self.reads = [], []
 
     async def open(self):
@@ -241,6 +241,27 @@ def test_tables_are_neither_used_nor_completed_while_they_are_restored(place, us
     place.run(main)
 
 
+@pytest.mark.parametrize("witness", ["a node", "pg_restore"])
+def test_no_cluster_is_founded_where_a_restore_has_dropped_the_store(place, witness):
+    async def main():
+        other = await place.stores("log", place.url())
+        await place.admin.execute(f"DROP SCHEMA {place.schema} CASCADE")
+        assert not await other.hurry()
+        if witness == "pg_restore":
+            await other.close()
+            await place.until(f"SELECT count(*) = 0 {place.backends}")
+            other = await place.connect()
+            await other.execute("SET application_name = pg_restore")
+        with pytest.raises(DatabaseProblem, match=f"has no store .* but {witness}"):
+            await place.stores("both", place.url().replace("_name=", "_name=new"))
+        assert await place.admin.fetchval("SELECT to_regclass('quorate_head')") is None
+        await other.close()
+        await place.until(f"SELECT count(*) = 0 {place.backends} OR application_name = 'pg_restore'")
+        assert (await (await place.stores("both", place.url())).log.read(0, [])).last == 2
+
+    place.run(main)
+
+
 @ways
 def test_the_documented_restore_works_beside_a_node(place, user, way):
     async def main():
@@ -336,7 +357,7 @@ def test_a_node_that_is_paused_before_any_packet_locks_no_row(place, user, more)
 # Connections
 
 
-@ways
+@pytest.mark.parametrize(("user", "way"), [*WAYS, ("two logins", "direct")])
 @pytest.mark.parametrize("trouble", ["locked", "without_standby"])
 def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
     async def main():
@@ -350,7 +371,22 @@ def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
     place.run(main)
 
 
-@users
+def test_states_that_are_given_as_an_object_count_towards_the_four_connections(place):
+    async def main():
+        states = state_store(place.url())
+        place.stack.push_async_callback(states.close)
+        async with running(store=place.url(), states=states, tune_gc=False) as node:
+            await Ledger().write(node)
+            async with place.without_standby():
+                await place.until(f"SELECT count(*) > 0 {place.backends} AND query LIKE '%pg_stat_activity%'")
+                while node.store.session.valid():
+                    assert await place.connections() <= 4
+                    await asyncio.sleep(LOOK_S)
+
+    place.run(main)
+
+
+@pytest.mark.parametrize("user", ["log", "states", "both", "two logins"])
 def test_silent_connections_are_replaced_and_their_processes_ended(place, user, monkeypatch):
     monkeypatch.setattr("quorate.registry.states.shared.SHARED_S", 1.0)
 

@@ -25,7 +25,7 @@ from .port import FORMAT, DatabaseProblem, Identity, Password, Row, SnapshotId, 
 from .postgres_connector import INCOMPLETE
 from .postgres_line import Connection, Line
 from .postgres_lines import Lines, patiently
-from .postgres_schema import OUTDATED, READERS, creation, find, find_log, identify, quoted, upgrade
+from .postgres_schema import OUTDATED, READERS, WITNESS, creation, find, find_log, identify, quoted, upgrade
 from .postgres_url import read_url
 
 log = logging.getLogger("quorate.consensus")
@@ -174,6 +174,9 @@ class PostgresLog:
         """Returns the schema that has the tables. With `proposed`, it makes them if needed."""
         path = (self._schema,) if self._schema else self._connector.url.schemas
         schema, exists = await line.run(lambda connection: find_log(connection, path))
+        witnesses = () if exists else await line.fetch(WITNESS, f"{quoted(schema)}.quorate_read(")
+        if witnesses:  # perhaps a node that has just made the store
+            schema, exists = await line.run(lambda connection: find_log(connection, path))
         if not path and self._connector.pooled:
             await self._warn_if_set_otherwise(line, schema)
         if not exists:
@@ -181,6 +184,11 @@ class PostgresLog:
                 raise DatabaseProblem(
                     f"the database {self.where} has no store in the schema {schema}. Check the URL, or start a node first",
                     lasting=True,
+                )
+            for witness, process in witnesses:
+                raise DatabaseProblem(
+                    f"the database {self.where} has no store in the schema {schema}, but {witness} (process {process}). This "
+                    "node waits for the restore. To begin with an empty store, stop that process"
                 )
             script = creation(schema, proposed)
             await line.run(lambda connection: connection.execute(script), writes=True)

@@ -37,7 +37,7 @@ _REFUSALS = {
     "28": ("refused the login. Check the user, the password, sslmode and pg_hba.conf", True),
     "3D000": ("does not exist. Create it, or correct its name", True),
     "3F000": (
-        "has lost the store's schema. Restore it, or restart all nodes to begin with an empty store",
+        "has lost the store's schema. Restore it. To begin with an empty store, stop all nodes, then start them",
         False,
     ),
     "40": ("rolled the statement back", False),
@@ -50,7 +50,7 @@ _REFUSALS = {
     ),
     "42883": ("lacks the routines quorate_*. Restore the whole schema, not only its tables", False),
     "42P01": (
-        "has lost the store's tables. Restore them, or restart all nodes to begin with an empty store",
+        "has lost the store's tables. Restore them. To begin with an empty store, stop all nodes, then start them",
         False,
     ),
     "42P10": (INCOMPLETE, False),
@@ -78,6 +78,10 @@ class NotConnected(DatabaseProblem, ConnectionError):
 
 class Contended(DatabaseProblem):
     """Another transaction was in the way. Nothing was changed, and the connection is still good."""
+
+
+class Dropped(DatabaseProblem):
+    """A table or routine is missing. The connection stays, so that a node which starts can see that the store is in use."""
 
 
 class _NoPassword(Exception):
@@ -181,8 +185,7 @@ class Connector:
             meaning += (
                 ". If the password has changed, restart this node, or pass a function as database_password="
             )
-        contended = refusal in (_REFUSALS["40"], _REFUSALS["55P03"]) and not fatal
-        kind = NotConnected if not sent else Contended if contended else DatabaseProblem
+        kind = NotConnected if not sent else DatabaseProblem if fatal else _kind_of(refusal)
         return kind(
             f"the database {self.url.where} {meaning} ({cause})",
             in_doubt=sent and writes and (refusal is None or fatal),
@@ -237,6 +240,16 @@ def _refusal(error: Exception) -> tuple[str, bool] | None:
     if state == "40003":  # statement_completion_unknown
         return None
     return _REFUSALS.get(state) or _REFUSALS.get(state[:2])
+
+
+def _kind_of(refusal: tuple[str, bool] | None) -> type[DatabaseProblem]:
+    if refusal in (_REFUSALS["40"], _REFUSALS["55P03"]):
+        return Contended
+    return (
+        Dropped
+        if refusal in (_REFUSALS["3F000"], _REFUSALS["42883"], _REFUSALS["42P01"])
+        else DatabaseProblem
+    )
 
 
 def _refusal_of_login(error: Exception) -> tuple[str, bool] | None:

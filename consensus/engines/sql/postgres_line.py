@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 import asyncpg
 
 from .port import DatabaseProblem
-from .postgres_connector import Connector, Contended
+from .postgres_connector import Connector, Contended, Dropped
 
 T = TypeVar("T")
 
@@ -99,6 +99,14 @@ class Group(Protocol):
     def drop(self, connection: Connection) -> None: ...
 
 
+class Seat:
+    """The right to one connection. Lines that share a seat take turns, and each logs the last one out."""
+
+    def __init__(self, line: "Line") -> None:
+        self.turn = asyncio.Lock()
+        self.line = line  # that has had the last turn
+
+
 class Line:
     """At most one connection, with one statement at a time. It connects when needed, and again after a failure.
 
@@ -113,7 +121,7 @@ class Line:
     def __init__(self, group: Group) -> None:
         self.connection: Connection | None = None
         self._group = group
-        self._turn = asyncio.Lock()
+        self.seat = Seat(self)
         self._outdated: Connection | None = None
         self._attempts = 0
         self._refused_at = -inf
@@ -121,7 +129,7 @@ class Line:
 
     @property
     def busy(self) -> bool:
-        return self._turn.locked()
+        return self.seat.turn.locked()
 
     @property
     def connected(self) -> bool:
@@ -132,11 +140,11 @@ class Line:
 
     async def run(self, action: Action[T], *, writes: bool = False) -> T:
         """Raises `DatabaseProblem`, also if the action `writes`, and the server warns that the commit is not replicated."""
-        await self._turn.acquire()
+        await self.seat.turn.acquire()
         try:
             connection = await self._connect()
         except BaseException:
-            self._turn.release()
+            self.seat.turn.release()
             raise
         ended = asyncio.Event()  # set by the task itself, which saves a turn of the loop
         statement = self._group.start(self._perform(connection, action, ended, writes=writes))
@@ -167,7 +175,7 @@ class Line:
 
     async def lend(self) -> Connection | None:
         """Remove the connection for another line, when it is no longer in use."""
-        async with self._turn:
+        async with self.seat.turn:
             return self._take()
 
     def _take(self) -> Connection | None:
@@ -185,7 +193,9 @@ class Line:
             result = await action(connection)
         except Exception as error:  # noqa: BLE001 - asyncpg's errors have no common base
             problem = connector.problem(error, sent=True, writes=writes)
-            usable = isinstance(problem, Contended) and self.connected and self.connection is connection
+            usable = (
+                isinstance(problem, Contended | Dropped) and self.connected and self.connection is connection
+            )
             if not usable:
                 await self._log_out(connection)
             return problem
@@ -202,7 +212,7 @@ class Line:
     def _end_turn(self, ended: asyncio.Event) -> None:
         if not ended.is_set():
             ended.set()
-            self._turn.release()
+            self.seat.turn.release()
 
     async def _log_out(self, connection: Connection) -> None:
         """Wait until the server has closed it, so that it does not count beside the next one."""
@@ -215,6 +225,9 @@ class Line:
                 self.drop()
 
     async def _connect(self) -> Connection:
+        last, self.seat.line = self.seat.line, self
+        if last is not self and last.connection is not None:
+            await last._log_out(last.connection)
         if self.connection is not None and (self.connection is self._outdated or not self.connected):
             await self._log_out(self.connection)
         while self.connection is None:
@@ -257,7 +270,7 @@ class Line:
             connection = await self._group.log_in(self)
         except Exception as error:  # noqa: BLE001 - a statement raises it, if one still waits
             return error
-        if self._group.closed or self.connection is not None:
+        if self._group.closed or self.connection is not None or self.seat.line is not self:
             self._group.drop(connection)
             return None
         self.connection = connection

@@ -10,6 +10,7 @@ If the server refuses a line its login, that line borrows the connection of anot
 A statement without a reply may be stalled on the server, or its connection may be dead. Only the second calls for a new connection.
 The *lookout*, which is the first line of `reads`, asks the server which it is. It can, because a read waits neither for a
 commit, nor long for a lock. So a stall does not raise the number of connections, as the server counts them.
+If the log and the states have different logins, each has its own `Lines`, and their lookouts take turns.
 """
 
 import asyncio
@@ -125,6 +126,10 @@ class Lines:
         self._for_states = lines = [self._lookout, *(Line(self) for _ in range(limit - 3))]
         return Lane(lines[: len(lines) // 2]), Lane(lines[len(lines) // 2 :])
 
+    def take_turns_with(self, states: "Lines") -> None:
+        """Let the lookouts of both have one connection at a time. Call it before these lines are used."""
+        self._lookout.seat = states._lookout.seat
+
     def open(self) -> None:
         """Allow connections again after `close`."""
         self.closed = False
@@ -228,14 +233,17 @@ class Lines:
             await self._end_dropped(connection)
             return at_work
 
-        doubted = self._lookout.connected and not any(one.stalled for one in asked)
+        seat = self._lookout.seat
+        doubted = (self._lookout.connected or (self._lookout.busy and seat.line.connected)) and not any(
+            one.stalled for one in asked
+        )
         for limit_s in (PROMPT_S, LOOK_S) if doubted else (LOOK_S,):
             try:
                 with suppress(DatabaseProblem):
                     async with asyncio.timeout(limit_s):
                         return await self._lookout.run(look)
             except TimeoutError:
-                self._lookout.drop()
+                seat.line.drop()
         return None
 
     async def _end_dropped(self, connection: Connection) -> None:

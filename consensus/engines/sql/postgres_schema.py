@@ -206,6 +206,14 @@ AND NOT (has_table_privilege(r.oid, c.oid, 'UPDATE') AND (
         AND NOT pg_has_role(node.oid, relowner, 'MEMBER') AND pg_has_role(node.oid, r.oid, 'USAGE'))
 )) ORDER BY 1 LIMIT 10
 """
+# Who shows that a missing store is about to come back: a restore, or a node that has just called a routine `$1`.
+# A role sees only its own statements, and a pooler's connection only shows that of its last client.
+WITNESS = """
+SELECT CASE application_name WHEN 'pg_restore' THEN 'pg_restore is running' ELSE 'a node still uses one there' END, pid
+FROM pg_stat_activity WHERE datname = current_database() AND (
+    application_name = 'pg_restore' OR strpos(query, $1) > 0 AND (state = 'active' OR state_change > now() - interval '5 s')
+) LIMIT 1
+"""
 _MAY_READ_SYSTEM = "SELECT has_function_privilege('pg_control_system()', 'EXECUTE')"
 _SYSTEM = "(pg_control_system()).system_identifier"
 # The first is the same on each interface of the server, and the second outlasts a restart. A clone of the disk has the same
