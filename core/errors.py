@@ -215,9 +215,20 @@ class CallCycle(CallError):
 
 
 class NotCallable(CallError):
-    """The process has no such public method. Nothing happened."""
+    """The process has no such public method, or has not begun it. Nothing happened.
+
+    `reason` is "no method" if `method` is missing, "late" if the call's deadline had passed, and "no entity" if a call of
+    `Entities.each` has found none. For other causes, such as wrong arguments, it is None.
+    """
 
     outcome: ErrorOutcome = "no"
+
+    def __init__(
+        self, *args: object, reason: Literal["no method", "late", "no entity"] | None = None, method: str = ""
+    ) -> None:
+        super().__init__(*args)
+        self.reason = reason
+        self.method = method
 
 
 class MailboxFull(Busy, CallError):

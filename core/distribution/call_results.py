@@ -17,6 +17,7 @@ from quorate.core.errors import (
     TooLarge,
     TooManyProcesses,
 )
+from quorate.core.processes.refusals import read_refusal
 from quorate.core.values.codec import Codec
 from quorate.core.values.pid import Pid
 from quorate.core.values.text import exception_parts
@@ -127,6 +128,8 @@ def decode_result(codec: Codec, kind: int, body: bytes) -> tuple[Any, Exception 
             return None, value
         case 7, [str(name), [*args], str(type_name), str(text), str(trace)]:
             return None, _rebuild_exception(name, args, [type_name, text, trace])
-        case ((2 | 3 | 6 | 8 | 9 | 10), str(text)):
+        case 3, str(text):  # NOT_CALLABLE
+            return None, read_refusal(text)
+        case ((2 | 6 | 8 | 9 | 10), str(text)):
             return None, _TEXTS[kind](text)
     raise DecodeError(f"invalid reply of kind {kind}")

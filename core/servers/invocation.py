@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Protocol
 from quorate.core.errors import CallError, NotCallable
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
+from quorate.core.processes.refusals import no_method
 from quorate.core.processes.status import ServerStatus
 from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.tracing import Handling
@@ -72,7 +73,7 @@ def no_such_method(cell: Cell, server: ServerCallbacks, request: Request) -> Cal
     elif inspect.isgeneratorfunction(member) and not name.startswith("_"):
         text = f"{cell.label} has no public method {name!r:.100}: make that generator `async def`, and use ref.stream()"
     else:
-        text = f"{cell.label} has no public method {name!r:.100}"
+        return CallRejected(no_method(cell.label, name))
     return CallRejected(NotCallable(f"{text}; nothing happened"))
 
 

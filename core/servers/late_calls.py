@@ -13,11 +13,11 @@ from typing import Any, Protocol
 
 from quorate.core.errors import CallTimeout, NotCallable
 from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.refusals import LATE
 
 from .invocation import CallRejected, call_method
 
 UNTIL = " (with a deadline)"
-LATE = "the call was dropped, because its deadline had passed; nothing happened"
 
 Methods = dict[str, Callable[..., Any]]
 
@@ -70,7 +70,7 @@ def with_variants(methods: Methods) -> Methods:
 def _timed(method: Callable[..., Any]) -> Callable[..., Any]:
     def timed(server: Any, deadline: float, /, *args: Any, **kwargs: Any) -> Any:
         if server.drop_late_calls and server._quorate_cell.kernel.clock.wall() >= deadline:
-            raise CallRejected(NotCallable(LATE))
+            raise CallRejected(NotCallable(LATE, reason="late"))
         return call_method(method, server, args, kwargs)
 
     async def awaited(server: Any, deadline: float, /, *args: Any, **kwargs: Any) -> Any:
@@ -92,7 +92,7 @@ async def call_until(ref: Target, method: Any, args: tuple[Any, ...], kwargs: Ma
             left_s = began + timeout_s - kernel.clock.monotonic()
             if left_s <= 0:
                 raise CallTimeout(f"no reply to {name} from {ref} within {timeout_s:g} s") from error
-            if str(error) == LATE and left_s > timeout_s / 10:
+            if error.reason == "late" and left_s > timeout_s / 10:
                 kernel.limited_log.warning(
                     "a call of %s to %s was dropped as late, %.1f s before its deadline, and is sent again. Check the clocks of "
                     "both nodes",

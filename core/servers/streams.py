@@ -1,21 +1,19 @@
 """The caller's side of a streamed reply: it opens a channel with a call, and opens another one if an idempotent stream breaks."""
 
-import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Generic, Self, TypeVar
 
-from quorate.core.errors import CalleeExited, CallError, NodeDown, NotCallable, QuorateError
+from quorate.core.errors import CallError, NotCallable, QuorateError
 
 from .channel import Inlet
 from .generators import DELETED, MOVED
 from .invocation import STREAM
 from .late_calls import Target, Variant
+from .repeats import REPEATS, Rule, is_break, repeat
 
 T_co = TypeVar("T_co", covariant=True)
-
-REPEATS = 5  # of an idempotent stream, without an item in between
 
 
 class ReplyStream(Generic[T_co]):
@@ -125,35 +123,26 @@ class ReplyStream(Generic[T_co]):
         self._end = end
         return True
 
-    async def _fill(self) -> Inlet | None:
+    def _fill(self) -> Awaitable[Inlet | None]:
         """Wait for items, within one timeout. Returns None at the end."""
         ref = self._ref
-        clock, left_s = ref._kernel.clock, ref._timeout_s
-        until = clock.monotonic() + (left_s or math.inf)
-        broken: QuorateError | None = None
-        repeats = 0
-        while True:
-            try:
-                inlet = self._inlet or await self._open(ref)
-                return inlet if inlet.items or await inlet.fill(left_s) else None
-            except QuorateError as error:
-                if broken is not None and _nothing_happened(error):
-                    raise broken from error  # the earlier attempt may have had an effect
-                stalled = self._inlet is not None and self._inlet.stalled
-                repeats += getattr(error, "reason", None) != MOVED
-                left_s = left_s and until - clock.monotonic()
-                goes_on = self._resumes and self._end is None and (stalled or _is_break(error))
-                if (
-                    not goes_on
-                    or repeats > REPEATS
-                    or (left_s is not None and left_s <= 0)
-                    or ref._kernel._stopping
-                ):
-                    raise
-                broken = error
+        if self._resumes:
+            return repeat(ref._kernel.clock, _Resumption(self._can_resume), ref._timeout_s, self._attempt)
+        return self._attempt(ref._timeout_s, again=False)
+
+    async def _attempt(self, left_s: float | None, again: bool) -> Inlet | None:
+        ref = self._ref
+        if again:
             assert self._inlet is not None
             self._inlet.close()
             self._life, self._inlet, ref = self._inlet.life, None, ref.within(left_s)
+        inlet = self._inlet or await self._open(ref)
+        return inlet if inlet.items or await inlet.fill(left_s) else None
+
+    def _can_resume(self, error: QuorateError) -> bool:
+        if self._inlet is None or self._end is not None or self._ref._kernel._stopping:
+            return False
+        return self._inlet.stalled or (is_break(error) and getattr(error, "reason", None) != DELETED)
 
     async def _open(self, ref: Target) -> Inlet:
         self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._life, self._ref._timeout_s)
@@ -164,7 +153,7 @@ class ReplyStream(Generic[T_co]):
                 await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
             )
         except NotCallable as error:
-            if f"has no public method {opener.__name__!r}" not in str(error):
+            if error.method != opener.__name__:
                 raise
             raise NotCallable(
                 f"{self._ref!r} runs on a node whose release of Quorate has no streams, so {self._name} was not called. Upgrade "
@@ -173,12 +162,15 @@ class ReplyStream(Generic[T_co]):
         return inlet
 
 
-def _nothing_happened(error: QuorateError) -> bool:
-    """Whether an error says that the call was not handled. One that a method has raised for its caller does not."""
-    return error.outcome == "no" and isinstance(error, CallError)
+class _Resumption(Rule):
+    """The rule of an idempotent stream between two items. An orderly move of its owner is no failure."""
 
+    def __init__(self, can_resume: Callable[[QuorateError], bool]) -> None:
+        super().__init__(REPEATS)
+        self._can_resume = can_resume
 
-def _is_break(error: QuorateError) -> bool:
-    if isinstance(error, CalleeExited) and error.reason == DELETED:
-        return False
-    return isinstance(error, NodeDown | CalleeExited) and error.outcome == "unknown"
+    def allows(self, error: QuorateError, failures: int) -> bool:
+        return self._can_resume(error) and super().allows(error, failures)
+
+    def counts(self, error: QuorateError) -> bool:
+        return getattr(error, "reason", None) != MOVED

@@ -30,6 +30,7 @@ from quorate.core.goals import reachable
 from quorate.core.processes.calls import Request
 from quorate.core.processes.tasks.task import TaskResult, start_task
 from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.servers.repeats import IDEMPOTENT
 from quorate.core.servers.streams import ReplyStream
 
 from .errors import RunnerLost
@@ -43,7 +44,6 @@ P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S", bound=GenServer)
 
-REPEATS = 5  # of an idempotent function
 _RESULT = r"(?<=: )result\[1\]"  # where a result is in the runner's reply
 _ITEM = r"(?<=: )(result\[4\]|item)\[1\]"  # the first item comes with the reply that opens the stream
 
@@ -279,8 +279,9 @@ class PoolRef:
 
     def _lost(self, fn: object, turn: Turn, what: str) -> None:
         turn.repeat(what if "outcome is unknown" in what else f"{what}, so the outcome is unknown")
-        if not hasattr(fn, "_quorate_idempotent") or turn.repeats > REPEATS:
-            raise RunnerLost(turn.lost) from None
+        error = RunnerLost(turn.lost)
+        if not (hasattr(fn, "_quorate_idempotent") and IDEMPOTENT.allows(error, turn.repeats)):
+            raise error from None
         reachable("pools: an idempotent function runs again")
 
     def _cancel(self, slot: Slot) -> None:

@@ -18,7 +18,7 @@ from quorate.registry.records.keys import (
     entity_key,
     partition_of,
 )
-from quorate.registry.routing.messages import DELETE, ENTITY, IF_EXISTS, NO_ENTITY
+from quorate.registry.routing.messages import DELETE, ENTITY, IF_EXISTS
 from quorate.registry.routing.router import EntityRef, Router
 
 from .catalog import AT_ONCE, Catalog
@@ -77,7 +77,7 @@ class EntityInfo:
 
 
 class ExistingRef(EntityRef[Any]):
-    """A reference whose calls do not create the entity: they raise `NotCallable(NO_ENTITY)`. The direct way would start it."""
+    """A reference whose calls do not create the entity: they raise `NotCallable`. The direct way would start it."""
 
     __slots__ = ()
 
@@ -88,7 +88,7 @@ class ExistingRef(EntityRef[Any]):
             with nullcontext() if kernel.tracer is None else kernel.tracer.call(name, self) as trace:
                 return await kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s, trace)
         except NotCallable as error:
-            if IF_EXISTS not in str(error):
+            if not error.method.endswith(IF_EXISTS):
                 raise
             raise SingletonError(
                 f"the owner of {decode_name(self.key)!r:.100} runs an earlier release, which cannot take part in each(); "
@@ -240,7 +240,7 @@ class Entities(Generic[S]):
             try:
                 return EntityResult(decode_name(key), None, await ref.call(method, *args, **kwargs))
             except Exception as error:  # noqa: BLE001 -- whatever the method raises for its caller
-                is_gone = isinstance(error, NotCallable) and str(error) == NO_ENTITY
+                is_gone = isinstance(error, NotCallable) and error.reason == "no entity"
                 return None if is_gone else EntityResult(decode_name(key), error)
 
         async def next_result() -> EntityResult[Any] | None:

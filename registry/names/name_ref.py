@@ -19,7 +19,6 @@ from quorate.consensus import NoQuorum, OutcomeUnknown, StoreError, StoreStopped
 from quorate.core import (
     BackgroundTasks,
     Busy,
-    CallCycle,
     CalleeExited,
     CallTimeout,
     Code,
@@ -29,7 +28,6 @@ from quorate.core import (
     MonitorRef,
     NodeDown,
     NoProcess,
-    NotCallable,
     NotConnected,
     Pid,
     Process,
@@ -44,6 +42,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.servers.late_calls import call_until
+from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
@@ -58,7 +57,6 @@ Address = tuple[Scope, bytes]  # of a name
 
 DELIVER, COMPARE_AND_SET = "names.deliver", "names.compare_and_set"  # the calls between nodes
 PLAIN = ""  # the method of a message for `handle_info`
-REPEATS = 5  # of an idempotent call
 HOPS = 2  # how often a cast is passed on
 HELD_LIMIT = 10_000  # casts that wait for owners on one node
 HELD_LIMIT_BYTES = 64 * 1024 * 1024
@@ -91,12 +89,13 @@ class NameRef(Ref[S_co]):
             """See `Registry.named`."""
             if getattr(method, "_quorate_drops_late", False):
                 return await call_until(self, method, args, kwargs)
-            repeats = REPEATS if getattr(method, "_quorate_idempotent", False) else 0
+            router = self._router
+            call = router.call_idempotent if getattr(method, "_quorate_idempotent", False) else router.call
             request = Request(method_name(method), args, kwargs, None)
             if self._kernel.tracer is None:
-                return await self._router.call(self.address, request, self._timeout_s, repeats)
+                return await call(self.address, request, self._timeout_s)
             with self._kernel.tracer.call(request.method, self) as request.trace:
-                return await self._router.call(self.address, request, self._timeout_s, repeats)
+                return await call(self.address, request, self._timeout_s)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
@@ -190,13 +189,19 @@ class NameRouter:
 
     # Calls
 
-    async def call(self, address: Address, request: Request, timeout_s: float | None, repeats: int) -> Any:
-        """Call the owner. After an unknown outcome, the call is made again up to `repeats` times."""
-        left_s, began = timeout_s, self._clock.monotonic()
-        owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
+    def call_idempotent(self, address: Address, request: Request, timeout_s: float | None) -> Awaitable[Any]:
+        lost: list[Pid] = []
+        return repeat(
+            self._clock, IDEMPOTENT, timeout_s, lambda left_s, _: self.call(address, request, left_s, lost)
+        )
+
+    async def call(
+        self, address: Address, request: Request, timeout_s: float | None, lost: list[Pid] | None = None
+    ) -> Any:
+        """Look for the owner until one takes the call. `lost` collects the owners that the attempts of one call have lost."""
+        left_s, began, tried = timeout_s, self._clock.monotonic(), lost[-1] if lost else None
+        owner = None if lost or address in self._held else self.scopes[address[0]].peek_owner(address[1])
         refusal: QuorateError | None = None
-        unknown: OutcomeUnknown | None = None
-        tried: Pid | None = None
         while True:
             if owner is None:
                 with suppress(TimeoutError, StoreError):
@@ -204,20 +209,15 @@ class NameRouter:
                         owner = await self._next_owner(address, tried)
                 left_s = _left(timeout_s, self._clock.monotonic() - began)
                 if owner is None or (left_s is not None and left_s <= 0):
-                    raise unknown or self._no_owner(address, timeout_s, refusal)
+                    raise self._no_owner(address, timeout_s, refusal)
             try:
                 return await self._ask(address, owner, request, left_s)
             except (NoProcess, NotConnected) as error:
                 refusal = error
             except (NodeDown, CalleeExited, CallTimeout) as error:
-                unknown = _unknown(address, request.method, error)
-                if not repeats or isinstance(error, CallTimeout):
-                    raise unknown from error
-                repeats -= 1
-            except _NOT_HANDLED as error:
-                if unknown is None:
-                    raise
-                raise unknown from error  # an earlier attempt may have had an effect
+                if lost is not None:
+                    lost.append(owner)
+                raise _unknown(address, request.method, error) from error
             owner, tried = None, owner
 
     def _ask(self, address: Address, owner: Pid, request: Request, timeout_s: float | None) -> Awaitable[Any]:
@@ -416,7 +416,6 @@ class NameRouter:
                 raise DecodeError("invalid request for compare_and_set")
 
 
-_NOT_HANDLED = (CallCycle, NotCallable, Busy, EncodeError, TooLarge)
 _REPORTED: dict[str, type[QuorateError]] = {  # by another node; after any other error, nothing has happened
     "OutcomeUnknown": OutcomeUnknown,
     "DiskFailed": OutcomeUnknown,

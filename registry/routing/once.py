@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from quorate.consensus import OutcomeUnknown
 from quorate.core import (
-    Backoff,
+    CallCycle,
     CallTimeout,
     GenServer,
     NoProcess,
@@ -21,10 +21,10 @@ from quorate.core import (
     Ref,
     canonical,
     method_name,
-    sleep,
 )
 from quorate.core.goals import reachable
 from quorate.core.servers.late_calls import Variant
+from quorate.core.servers.repeats import KEYED, repeat
 from quorate.core.values.canonical import fingerprint
 from quorate.registry.errors import KeyReused, PartlyDone, TooManyKeys
 
@@ -33,7 +33,6 @@ from .messages import decode_answer
 ONCE = " (with a key)"
 DIGEST_BYTES = 16  # of each half of a token. It is stored, as are the kinds
 BEGUN, REUSED, FULL, FORGOTTEN = range(-1, -5, -1)
-FIRST_DELAY_S, MAX_DELAY_S = 0.02, 0.5
 _REFUSALS: dict[int, type[QuorateError]] = {BEGUN: PartlyDone, REUSED: KeyReused, FULL: TooManyKeys}
 
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
@@ -91,40 +90,31 @@ class OnceRef(Ref[S_co]):
         token = self._digest + fingerprint(
             kernel.codec, *by_position(method, name, args, kwargs), DIGEST_BYTES
         )
-        began, first, backoff = kernel.clock.monotonic(), kernel.clock.wall(), None
-        call: Any = self._ref.call
-        while True:
-            try:
-                kind, body = await call(variant, token, None if backoff is None else first, *args, **kwargs)
-                if kind in (FULL, REUSED):
-                    raise self._refusal(name, kind, body)
-                break
-            except CallTimeout as error:
-                raise self._unknown(name, str(error)) from None
-            except OutcomeUnknown as error:
-                last: Exception = error
-            except QuorateError as error:
-                if error.outcome != "no" or isinstance(error, KeyReused):
-                    raise
-                if backoff is None:
-                    if isinstance(error, NotCallable) and ONCE in str(error):
-                        raise NotCallable(
-                            f"{error}. A call with a key needs a public method of a Durable class, on a node of this release"
-                        ) from None
-                    raise
-                if isinstance(error, NoProcess):  # for good: it was removed, or this node stops
-                    raise self._unknown(name, f"{last}; then {error}") from None
-                last = error
-            reachable("routing: a call with a key is repeated")
-            backoff = backoff or Backoff(FIRST_DELAY_S, MAX_DELAY_S)
-            delay_s = backoff.next_s()
-            if limit_s is not None:
-                delay_s = min(delay_s, max(0.0, began + limit_s - kernel.clock.monotonic()))
-            await sleep(kernel.clock, delay_s)
-            if limit_s is not None:
-                if (left_s := began + limit_s - kernel.clock.monotonic()) <= 0:
-                    raise self._unknown(name, f"no reply within {limit_s:g} s; last: {last}")
-                call = self._ref.within(left_s).call
+        first = kernel.clock.wall()
+
+        async def attempt(left_s: float | None, again: bool) -> tuple[int, bytes]:
+            if again:
+                reachable("routing: a call with a key is repeated")
+            call: Any = (self._ref.within(left_s) if again else self._ref).call
+            kind, body = await call(variant, token, first if again else None, *args, **kwargs)
+            if kind == FULL:
+                raise self._refusal(name, kind, body)
+            return kind, body
+
+        try:
+            kind, body = await repeat(kernel.clock, KEYED, limit_s, attempt)
+        except CallTimeout as error:
+            raise self._unknown(name, str(error)) from None
+        except OutcomeUnknown as error:
+            why = str(error) if error.__cause__ is None else f"{error}; then {error.__cause__}"
+            if limit_s is not None and not isinstance(error.__cause__, NoProcess | CallCycle):
+                why = f"no reply within {limit_s:g} s; last: {why}"
+            raise self._unknown(name, why) from None
+        except NotCallable as error:
+            if error.method != variant.__name__:
+                raise
+            text = f"{error}. A call with a key needs a public method of a Durable class, on a node of this release"
+            raise NotCallable(text, reason=error.reason, method=name) from None
         if kind < 0:
             raise self._refusal(name, kind, body)
         value, raised = decode_answer(kernel.codec, kind, body)

@@ -18,9 +18,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.core import (
     Backlog,
-    Busy,
-    CallCycle,
-    CalleeExited,
     CallError,
     Code,
     DecodeError,
@@ -28,7 +25,6 @@ from quorate.core import (
     GenServer,
     NodeDown,
     NoProcess,
-    NotCallable,
     NotConnected,
     Pid,
     ProcessNode,
@@ -48,6 +44,7 @@ from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import call_chain_or
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
+from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
@@ -97,8 +94,6 @@ GONE_AFTER_S = 0.3  # how long a host whose session has ended may take to return
 FREE_AFTER_S = 5.0  # for which the proxy of a removed singleton stays, so that calls fail immediately
 # Inline calls in one turn of the loop, after which each caller yields. That leaves the direct way open for the other callers.
 UNBROKEN_CALLS = 64
-REPEATS = 5  # of an idempotent call: it may be the call itself that ends one owner after the other
-_NOT_HANDLED = (NoProcess, NotConnected, DoesNotStart, CallCycle, NotCallable, Busy, EncodeError, TooLarge)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -143,7 +138,8 @@ class SingletonRef(Ref[S_co]):
             if getattr(method, "_quorate_drops_late", False):
                 return call_until(self, method, args, kwargs)
             if getattr(method, "_quorate_idempotent", False):
-                return self._repeat(lambda ref: ref._call(method, args, kwargs))
+                attempt = partial(self._attempt, method, args, kwargs)
+                return repeat(self._kernel.clock, IDEMPOTENT, self._timeout_s, attempt)
             return self._call(method, args, kwargs)
 
     async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -168,26 +164,13 @@ class SingletonRef(Ref[S_co]):
         with kernel.tracer.call(name, self) as trace:  # it has a span wherever the owner is
             return await kernel.ask(self.pid, *content, self._timeout_s, trace)
 
-    async def _repeat(self, call: Callable[["SingletonRef[S_co]"], Coroutine[Any, Any, Any]]) -> Any:
-        """Make a call, and repeat it while its outcome is unknown because of its owner."""
-        clock, limit_s, ref = self._kernel.clock, self._timeout_s, self
-        began, unknown = clock.monotonic(), None
-        for _ in range(1 + REPEATS):
-            try:
-                return await call(ref)
-            except _NOT_HANDLED as error:
-                if unknown is None:
-                    raise
-                raise unknown from error  # an earlier attempt may have had an effect
-            except (NodeDown, CalleeExited) as error:
-                reachable("routing: an idempotent call is repeated")
-                unknown = error
-            if limit_s is not None:
-                if (left_s := began + limit_s - clock.monotonic()) <= 0:
-                    break
-                ref = self.within(left_s)
-        assert unknown is not None
-        raise unknown
+    def _attempt(
+        self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any], left_s: float | None, again: bool
+    ) -> Coroutine[Any, Any, Any]:
+        if not again:
+            return self._call(method, args, kwargs)
+        reachable("routing: an idempotent call is repeated")
+        return self.within(left_s)._call(method, args, kwargs)
 
     def once(self, key: object) -> Ref[S_co]:
         """See `Ref.once`."""
