@@ -39,7 +39,6 @@ REMINDER = "(reminder)"  # the one that handles a reminder
 DELETE = "(delete)"  # the one that deletes an entity
 ENTITY = "(entity)"  # the one that passes (key, method, args, kwargs) on to an entity
 IF_EXISTS = " (if it exists)"  # after the name of a method: the call must not create its entity
-NO_ENTITY = "the entity does not exist, so the call was not handled"  # the refusal of such a call
 
 DOES_NOT_START = 100  # the kind of an answer, beside those of `core`
 

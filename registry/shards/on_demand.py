@@ -12,8 +12,9 @@ from math import inf
 
 from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
 from quorate.core.goals import reachable
+from quorate.core.processes.refusals import NO_ENTITY
 from quorate.registry.errors import ClaimLost, DoesNotStart
-from quorate.registry.routing.messages import DELETE, NO_ENTITY, RECONCILE
+from quorate.registry.routing.messages import DELETE, RECONCILE
 
 from .activation import Activation, HandOverTooSlow
 from .by_key import StatesByKey, state_in
@@ -77,7 +78,9 @@ class OnDemand(Keys):
         """Refuse a message unless its entity exists. It waits meanwhile, so it goes along if the shard moves."""
         shard, key = self.shard, message.key
         try:
-            refusal: Exception | None = None if await self._exists(key) else NotCallable(NO_ENTITY)
+            refusal: Exception | None = (
+                None if await self._exists(key) else NotCallable(NO_ENTITY, reason="no entity")
+            )
         except QuorateError as error:
             text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {safe_repr(error)}"
             refusal = DoesNotStart(f"{text}; the call was not handled")
