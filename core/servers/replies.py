@@ -97,7 +97,7 @@ class CallerError(BaseException):
     """`raise CallerError(error)` in a method raises `error` in the caller, and the server goes on.
 
     A caller on the same node gets the same exception object. A caller on another node gets an equal one if
-    its type is built in or exported (`node.export(MyError)`), otherwise `RemoteError`. A `CallError` also
+    its type is built in, declared with `raises` or exported (`node.export(MyError)`), otherwise `RemoteError`. A `CallError` also
     arrives as `RemoteError`, because it would seem to be about this call.
 
     This is a `BaseException`, like `Exit`, so that an `except Exception` in the method does not catch it.
@@ -115,7 +115,8 @@ class CallerError(BaseException):
 def raises(*kinds: type[Exception]) -> Callable[[F], F]:
     """Declare exceptions that a method raises for its caller. They end the call, but not the server.
 
-    `CallerError` describes what callers on other nodes get. In a cast, such an exception is dropped.
+    They are exported with the method, and so are their subclasses, unless a built-in type is declared. `CallerError` describes
+    what callers on other nodes get. In a cast, such an exception is dropped.
     If a `TaskGroup` fails with only such exceptions, the caller gets the first one.
     """
     if not kinds or not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):

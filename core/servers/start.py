@@ -6,6 +6,7 @@ If `__init__` raises, no process is left behind.
 from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any, TypeVar
+from weakref import ref
 
 from quorate.core.errors import CalleeExited
 from quorate.core.processes.cell import always
@@ -43,6 +44,8 @@ def start(
     """
     if not (isinstance(server_class, type) and issubclass(server_class, GenServer)):
         raise TypeError(f"{server_class!r} is not a GenServer class")
+    if ref(server_class) not in kernel.exports.examined:
+        kernel.exports.infer(server_class)
     server = server_class.__new__(server_class)
     kind: type[ServerCell] = server_class._quorate_cell_kind or InlineServerCell
     cell = kind(kernel, kernel.new_pid(), copy_context(), server)

@@ -262,7 +262,7 @@ def _travelling(kernel: "Kernel", state: dict[str, Any]) -> dict[str, Any]:
     told: dict[str, Any] = {}
     for name, value in state.items():
         try:
-            kernel.codec.encode(value)
+            kernel.codec.encode_for_anyone(value)
             told[name] = value
         except (EncodeError, TooLarge):
             told[name] = safe_repr(value, TEXT_LIMIT)

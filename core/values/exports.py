@@ -2,27 +2,44 @@
 
 An `Exports` maps names to these objects, for one node or several. A name from another node is only looked up here; it
 is never imported.
+
+A type is exported *explicitly*, or is *inferred* from the annotations of code that the node exports, runs or calls. An explicit
+export always wins, whichever came first.
 """
 
 import dataclasses
 import inspect
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum
-from itertools import takewhile
-from pathlib import PurePath
-from types import ModuleType
 from typing import Any, Literal, TypeVar, cast
+from weakref import ref
 
 from quorate.core.errors import ConfigError
-from quorate.core.runtime.program import KNOWN_AS, SCRIPT
 
 from .codec.extensions import OWN_TYPES
+from .declared_errors import also_remote
+from .default_names import LIBRARY, class_part, default_name, name_of_main, name_of_module, python_path
+from .inferred_types import InferredTypes
 from .message_types import RegisteredType, field_names_of, why_not_whole
 
 T = TypeVar("T")
 Code = Literal["server", "event handler"]
-LIBRARY = "quorate."  # begins the names of its own types
+MISSES_LIMIT = 1000  # names of moved types that are remembered
+
+__all__ = [
+    "LIBRARY",
+    "Code",
+    "Exports",
+    "Factory",
+    "class_part",
+    "declared",
+    "default_name",
+    "is_pool",
+    "name_of_main",
+    "name_of_module",
+    "python_path",
+    "runs_as",
+]
 
 
 def runs_as(thing: object) -> Code | None:
@@ -70,15 +87,20 @@ class Exports:
         self._reused: set[str] = set()  # names that a renamed type had, and another one has
         self._versions: Sequence[Collection[str]] = ()
         self._by_class_part: dict[str, set[type]] | None = None  # made at its first use
+        self.examined: set[ref[Any]] = set()  # the code for which `infer` has nothing to do
+        self._inferred = InferredTypes()
+        self._missed: set[str] = set()  # names that were not inferred, and seem to be those of moved types
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
         """Export an object under a name, and return it.
 
-        It can be a `GenServer` or `EventHandler` class, an `async def` body, a frozen dataclass, msgspec struct or
+        It can be a `GenServer` or `EventHandler` class, an `async def` body, a dataclass, msgspec struct or
         pydantic model, a named tuple, an enum or an exception type. It can also be the result of `factory` or
         `register_type`, a function with `@only_one`, `@cron` or `@every`, a `Pool`, or other `Exports`.
         After a `Pool`, it can be any function or generator function.
         Exporting the same object twice has no effect.
+
+        The types that it declares are exported with it, under their default names: see `infer`.
 
         `name` must be the same on all nodes that exchange the object. By default it is the module and the qualified
         name (see `default_name`). `formerly` lists previous names, for nodes that still use them and for singletons
@@ -102,8 +124,25 @@ class Exports:
         elif (problem := self._problem(thing)) is not None:
             raise ConfigError(f"{thing!r:.200} cannot be exported: {problem}")
         else:
+            is_new = thing not in self._names
             self._name(thing, name, tuple(formerly))
+            if is_new:
+                self._infer(thing, exported=True)
         return thing
+
+    def infer(self, code: object) -> None:
+        """Export the types that a class or a function declares, but not the class or function itself.
+
+        They are the models, enums and exceptions in `@raises`, in `Durable[Model]`, and in the annotations of public methods and
+        `__init__`, with their subclasses and the types of their fields. A type that cannot be sent, or whose name is taken, is left
+        out. A module that is imported only under `TYPE_CHECKING` is imported when a value of an unknown type arrives.
+        """
+        if ref(code) not in self.examined:
+            self._infer(code, exported=False)
+
+    def _infer(self, code: object, *, exported: bool) -> None:
+        self.examined.add(ref(code, self.examined.discard))
+        self._inferred.add(code, exported=exported)
 
     def _export_to(self, other: "Exports") -> None:
         for thing, name in self._names.items():
@@ -144,24 +183,31 @@ class Exports:
         """All exported classes and functions."""
         return tuple(self._names)
 
+    def declared_types(self) -> dict[str, type]:
+        """By name, the types that were inferred from the `exported` classes and functions."""
+        found = self._inferred.of_exports.items()
+        return {name: kind for name, kind in found if kind not in self._names and name not in self._things}
+
     def names(self) -> Collection[str]:
-        """All names under which something is exported, also those of `formerly`."""
-        return self._things.keys()
+        """All names under which something is exported, also those of `formerly` and of `declared_types`."""
+        return (self._things | self.declared_types()).keys()
 
     def names_of(self, thing: object) -> list[str]:
         """The present name of an object, and its known former ones."""
-        return [name for name, one in (self._renamed | self._things).items() if one is thing]
+        known = self._inferred.types | self._renamed | self._things
+        return [name for name, one in known.items() if one is thing]
 
     def follow_renames(
         self, synonyms: Mapping[str, Sequence[str]], versions: Sequence[Collection[str]]
     ) -> None:
         """Accept the `synonyms` of exported types. `versions` has the type names of programs: two in one are different types."""
         self._renamed, self._versions, self._by_class_part = {}, versions, None
-        self._reused = set()
+        self._reused, inferred = set(), self.declared_types()
         for name, group in synonyms.items():
             kinds = {
                 kind for kind in map(self._things.get, group) if isinstance(kind, type) and not runs_as(kind)
             }
+            kinds = kinds or {inferred[one] for one in group if one in inferred}
             if (kind := self._the_one(name, kinds)) is not None:
                 self._renamed[name] = kind
             elif len(kinds) > 1:
@@ -169,23 +215,21 @@ class Exports:
 
     def is_guess(self, name: str) -> bool:
         """Whether values with this name may be of another type than its `message_type`."""
-        return name not in self._things or name in self._reused
+        is_present = name in self._things or name in self._inferred.types
+        return not is_present or name in self._reused
 
     def _moved(self, name: str) -> type | None:
         """The only exported type that has this name, but for its module."""
         if self._by_class_part is None:
-            self._by_class_part = {}
-            for known, kind in (self._renamed | self._things).items():
-                if isinstance(kind, type) and not runs_as(kind) and not kind.__module__.startswith(LIBRARY):
-                    for part in filter(None, (class_part(known), class_part(default_name(kind)))):
-                        self._by_class_part.setdefault(part, set()).add(kind)
+            explicit = _by_class_part(self._renamed | self._things)
+            self._by_class_part = _by_class_part(self.declared_types()) | explicit
         return self._the_one(name, self._by_class_part.get(class_part(name), ()))
 
     def _the_one(self, name: str, kinds: Collection[type]) -> type | None:
         if len(kinds) != 1:
             return None
         [kind] = kinds
-        return None if any(name in one and self._names[kind] in one for one in self._versions) else kind
+        return None if any(name in one and self.known_as(kind) in one for one in self._versions) else kind
 
     def factory_of(self, kind: type) -> Factory | None:
         """The factory with which a class was exported, if any."""
@@ -218,17 +262,47 @@ class Exports:
 
     def message_name(self, kind: type) -> str | None:
         """See `MessageTypes`."""
-        return self._names.get(kind)
+        if (name := self._names.get(kind)) is not None or kind.__module__ == "builtins":
+            return name
+        if kind not in self._inferred.names:
+            self._inferred.refresh()
+        name = self._inferred.names.get(kind)
+        return name if name is not None and self.class_named(name) is kind else None
+
+    def is_explicit(self, thing: object) -> bool:
+        """Whether an object is among the `exported`."""
+        return thing in self._names
+
+    def is_inferred(self, kind: type) -> bool:
+        """See `MessageTypes`."""
+        return kind in self._inferred.names and kind not in self._names
 
     def message_type(self, name: str) -> type | None:
         """Like `class_named`, for a type of values. Unlike that, it also returns a type that only seems to have been moved."""
-        thing = self._things.get(name) or self._renamed.get(name) or self._moved(name)
-        return thing if isinstance(thing, type) and runs_as(thing) is None else None
+        thing = self.class_named(name) or self._look_for(name)
+        return thing if runs_as(thing) is None else None
+
+    def _look_for(self, name: str) -> type | None:
+        """The type for an unknown name. Each stored value of a moved type has one, so that is searched for only once."""
+        if not name or name in self._things:
+            return None
+        moved = self._moved(name)
+        if moved is not None and name in self._missed:
+            return moved
+        if (found := self._inferred.look_for(name, name.partition(".")[0])) is not None:
+            return found
+        if moved is not None and len(self._missed) < MISSES_LIMIT:
+            self._missed.add(name)
+        return moved or self._inferred.look_for(name)
 
     def class_named(self, name: str) -> type | None:
         """See `MessageTypes`."""
-        thing = self._things.get(name) or self._renamed.get(name)
+        thing = self._things.get(name) or self._renamed.get(name) or self._inferred.types.get(name)
         return thing if isinstance(thing, type) else None
+
+    def raised_as(self, kind: type[Exception]) -> type[Exception]:
+        """See `MessageTypes`."""
+        return kind if kind in self._names or kind in self._inferred.exact else also_remote(kind)
 
     def registration(self, kind: type) -> RegisteredType[Any] | None:
         """See `MessageTypes`."""
@@ -244,46 +318,15 @@ class Exports:
                 return why_not_whole(thing, names)
         hint = ". To run a function, give it @quorate.only_one, @quorate.cron or @quorate.every, or export a quorate.Pool first"
         return (
-            "only GenServer and EventHandler classes, async def bodies, frozen dataclasses, structs and models, named "
+            "only GenServer and EventHandler classes, async def bodies, dataclasses, structs and models, named "
             "tuples, enums and exception types can be exported; for other classes, export quorate.register_type(...)"
         ) + hint * inspect.isfunction(thing)
 
 
-def default_name(thing: object) -> str:
-    """The name that a class has declared, or else the module and the qualified name of an object.
-
-    They do not depend on whether the module is imported or run.
-    """
-    if isinstance(thing, type) and "_quorate_name" in vars(thing):
-        return str(vars(thing)["_quorate_name"])
-    return python_path(thing)
-
-
-def python_path(thing: object) -> str:
-    """The module and the qualified name of an object."""
-    return f"{name_of_module(getattr(thing, '__module__', ''))}.{getattr(thing, '__qualname__', '')}"
-
-
-def class_part(name: str) -> str:
-    """The default name of a user's class without its module: "Order.Line" of "shop.Order.Line". Empty for other names."""
-    parts = [] if name.startswith(LIBRARY) else name.rsplit(".", 8)[1:]
-    classes = takewhile(lambda part: part.lstrip("_")[:1].isupper(), reversed(parts))
-    return ".".join(reversed(list(classes)))
-
-
-def name_of_module(module: str) -> str:
-    """The first part of a default name. The child process of a blocking function uses the same one as its parent."""
-    if module == SCRIPT:
-        return getattr(sys.modules.get(module), KNOWN_AS, module)
-    return name_of_main(sys.modules.get(module)) if module == "__main__" else module
-
-
-def name_of_main(main: ModuleType | None) -> str:
-    """The name under which the main module would be imported, or `__main__` if it is unknown."""
-    if (known := getattr(main, KNOWN_AS, None)) is not None:  # in the child of a blocking function
-        return str(known)
-    spec = getattr(main, "__spec__", None)
-    if spec is not None:  # python -m shop.ledger
-        return str(spec.name)
-    file = PurePath(getattr(main, "__file__", None) or "")
-    return file.stem if file.suffix == ".py" else "__main__"  # python ledger.py
+def _by_class_part(things: Mapping[str, object]) -> dict[str, set[type]]:
+    found: dict[str, set[type]] = {}
+    for known, kind in things.items():
+        if isinstance(kind, type) and not runs_as(kind) and not kind.__module__.startswith(LIBRARY):
+            for part in filter(None, (class_part(known), class_part(default_name(kind)))):
+                found.setdefault(part, set()).add(kind)
+    return found

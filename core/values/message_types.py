@@ -53,6 +53,14 @@ class MessageTypes(Protocol):
 
     def is_guess(self, name: str) -> bool: ...
 
+    def is_inferred(self, kind: type) -> bool:
+        """Whether only annotations export a type. An explicit export may still change its name."""
+        ...
+
+    def raised_as(self, kind: type[Exception]) -> type[Exception]:
+        """The class that a received exception of this type gets. See `declared_errors.py`."""
+        ...
+
     def class_named(self, name: str) -> type | None: ...
 
     def registration(self, kind: type) -> RegisteredType[Any] | None: ...
@@ -69,6 +77,12 @@ class NoMessages:
 
     def is_guess(self, name: str) -> bool:
         return False
+
+    def is_inferred(self, kind: type) -> bool:
+        return False
+
+    def raised_as(self, kind: type[Exception]) -> type[Exception]:
+        return kind
 
     def class_named(self, name: str) -> type | None:
         return None
@@ -103,8 +117,6 @@ def field_types(kind: Any, names: tuple[str, ...]) -> list[Any]:
 
 def why_not_whole(kind: Any, names: tuple[str, ...]) -> str | None:
     """Why the instances of a class with these fields cannot be messages, or None."""
-    if not _is_frozen(kind):
-        return "the sender and the receiver share a message, so its class needs frozen=True"
     if is_model(kind):
         lost = "its private attributes would be lost; make them fields, or export quorate.register_type(...) for it"
         return lost if kind.__private_attributes__ else None
@@ -118,14 +130,6 @@ def _why_not_created(kind: Any, names: tuple[str, ...]) -> str | None:
     except TypeError as error:
         return f"it cannot be created from its fields ({error}); do not use field(init=False) or InitVar"
     return None
-
-
-def _is_frozen(kind: Any) -> bool:
-    if hasattr(kind, "__dataclass_params__"):
-        return bool(kind.__dataclass_params__.frozen)
-    if is_model(kind):
-        return bool(kind.model_config.get("frozen"))
-    return issubclass(kind, tuple) or bool(kind.__struct_config__.frozen)
 
 
 def create_model(kind: Any, fields: dict[str, Any], unset: object) -> object:

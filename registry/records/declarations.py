@@ -48,7 +48,10 @@ class Declaration:
                 classes[name] = [NAMED if is_named else UNNAMED, _code_of(kind)]
             elif runs_as(kind) is None:
                 types[exports.name_of(kind)] = ["registered"] if exports.registration(kind) else _shape(kind)
-        return cls(classes, types)
+        for name, kind in exports.declared_types().items():
+            if not kind.__module__.startswith(LIBRARY):
+                types[name] = _shape(kind)
+        return cls(classes, dict(sorted(types.items())))
 
     def key(self) -> bytes:
         """Versions that differ only in code have one key, so frequent deploys do not displace other programs."""

@@ -182,6 +182,7 @@ class Singletons:
                 f"the singleton {name.key!r} has one owner in the cluster, so its name must be strong"
             )
         kind, key = check_singleton(name.kind, self._node.exports), encode_name(name.key)
+        self._node.exports.infer(kind)
         known = self._directory.spec(key) if self._directory.current else None
         if (
             known is None
@@ -234,6 +235,7 @@ class Singletons:
             raise NotASingleton(
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )
+        self._node.exports.infer(kind)
 
     async def hidden_states(self) -> Hidden:
         """Count what would be empty after `accept_state_store`, because this node's state store lacks it. Changes nothing."""

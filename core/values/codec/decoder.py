@@ -18,6 +18,7 @@ from msgpack import unpackb
 
 from quorate.core.errors import DecodeError, RemoteError
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.values.declared_errors import rebuilt
 from quorate.core.values.hash_guard import UNGUARDED, HashGuard
 from quorate.core.values.message_types import MessageTypes, create_model, field_names_of, is_model
 from quorate.core.values.packing import AS_DATETIME, UNCHECKED_BYTES, check_complete, explain
@@ -30,7 +31,7 @@ log = SafeLogger("quorate.links")
 _KEPT_BODY_BYTES = 300
 _SMALL_INT_BYTES = 256
 _ANY_LENGTH = -1
-_TUPLE, _BIG_INT = int(Code.TUPLE), int(Code.BIG_INT)
+_PID, _TUPLE, _BIG_INT = int(Code.PID), int(Code.TUPLE), int(Code.BIG_INT)
 
 
 @dataclass(slots=True, eq=False)
@@ -74,6 +75,7 @@ class Decoder:
             Code.CLASS: self._class,
             Code.MESSAGE: self._message,
             Code.ENUM: self._enum,
+            Code.ERROR: self._error,
             Code.EXCEPTION: self._exception,
             Code.REGISTERED: self._registered,
             Code.ATTACHMENT: self._attachment,
@@ -81,6 +83,7 @@ class Decoder:
         self._decoders = {int(code): decoder for code, decoder in decoders.items()}
         self._hook = self._unextend
         self._message_types: dict[str, _Message] = {}
+        self._layouts: dict[type, _Message] = {}
         self._decoded: dict[int, dict[bytes, object]] = {code: {} for code in KEPT_CODES}
         # These describe the value that is being decoded.
         self._attachments: Sequence[bytes] = ()
@@ -205,7 +208,12 @@ class Decoder:
             value = tuple(body)
         else:
             value = decoder(body)
-            if kept is not None and len(data) <= _KEPT_BODY_BYTES and not self._has_unknown:
+            if (
+                kept is not None
+                and len(data) <= _KEPT_BODY_BYTES
+                and not self._has_unknown
+                and (code == _PID or not self._messages.is_inferred(type(value)))
+            ):
                 if len(kept) >= KEPT_VALUES:
                     kept.clear()
                 kept[data] = value
@@ -266,17 +274,18 @@ class Decoder:
     # -- exported types
 
     def _message_type(self, name: str) -> _Message | None:
-        if name not in self._message_types:
-            kind: Any = self._messages.message_type(name)
-            names = None if kind is None else field_names_of(kind)
-            if kind is None or names is None:
+        if name in self._message_types:
+            return self._message_types[name]
+        kind: Any = self._messages.message_type(name)
+        if kind not in self._layouts:
+            if kind is None or (names := field_names_of(kind)) is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
-            message = _Message(kind, None if is_open else frozenset(names), is_model(kind))
-            if self._messages.class_named(name) is None:  # a peer could send any number of such names
-                return message
-            self._message_types[name] = message
-        return self._message_types[name]
+            self._layouts[kind] = _Message(kind, None if is_open else frozenset(names), is_model(kind))
+        # An inferred type may lose its name, and a peer could send any number of names for a moved one.
+        if not self._messages.is_inferred(kind) and self._messages.class_named(name) is not None:
+            self._message_types[name] = self._layouts[kind]
+        return self._layouts[kind]
 
     def _message(self, body: Any) -> object:
         if type(body) is list and len(body) == 2 and type(body[0]) is str and type(body[1]) is dict:
@@ -313,6 +322,13 @@ class Decoder:
         except Exception as error:  # the user's function may raise anything
             raise DecodeError(f"cannot unpack {name!r}: {explain(error)}") from error
 
+    def _error(self, body: Any) -> object:
+        """Decode a `RemoteError`, or the exception of an inferred type that its further fields describe."""
+        plain, own = checked(body, str, str, str), body[3:6]
+        if list(map(type, own)) != [str, list, dict] or (self._has_unknown and _first_unknown(own)):
+            return RemoteError(*plain)
+        return self._exception([*own, *plain])
+
     def _exception(self, body: Any) -> object:
         """Decode an exception without calling its `__init__`. Returns a `RemoteError` if its type is not exported."""
         name, args, attributes, *plain = checked(body, str, list, dict, str, str, str)
@@ -320,9 +336,7 @@ class Decoder:
         if kind is None or not issubclass(kind, Exception) or not all(type(key) is str for key in attributes):
             return RemoteError(*plain)
         try:
-            error = kind.__new__(kind, *args)
-            error.args = tuple(args)
-            vars(error).update(attributes)
+            error = rebuilt(self._messages.raised_as(kind), args, attributes)
         except Exception:  # noqa: BLE001 -- the user's __new__ may raise anything
             return RemoteError(*plain)
         error.__cause__ = RemoteError(*plain)

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum, Flag
 from typing import Any
 
@@ -11,7 +12,9 @@ from msgpack import ExtType, Packer
 
 from quorate.core.errors import DecodeError, EncodeError, TooLarge
 from quorate.core.values.attachments import ATTACHED_BYTES, OF_INTEREST, detached, has_large
-from quorate.core.values.message_types import MessageTypes, field_names_of, is_model
+from quorate.core.values.declared_errors import own_type
+from quorate.core.values.default_names import default_name
+from quorate.core.values.message_types import MessageTypes, field_names_of, is_model, why_not_whole
 from quorate.core.values.text import exception_parts, safe_repr, text_of
 
 from .extensions import KEPT_CODES, KEPT_VALUES, LAYOUTS, Code, fixed_isoformat, is_local
@@ -24,8 +27,9 @@ _BUFFER_BYTES = 64 * 1024  # of a kept packer, whose buffer never shrinks
 _DATETIME, _LOCAL_DATETIME = int(Code.DATETIME), int(Code.LOCAL_DATETIME)
 _new: Any = tuple.__new__  # the constructor of `ExtType` takes three times as long
 _NOT_EXPORTED = "not exported; export it on both nodes with node.export()"
+_NOT_DECLARED = f"{_NOT_EXPORTED}, or name it in an annotation of the method"
 _NOT_SUPPORTED = (
-    "not supported; use plain values, or an exported frozen dataclass, msgspec struct or pydantic model, "
+    "not supported; use plain values, or a dataclass, msgspec struct or pydantic model, "
     "or export quorate.register_type(...) for it"
 )
 
@@ -42,6 +46,8 @@ class Encoder:
             tuple: (int(Code.TUPLE), list),
             **{kind: (int(layout.code), layout.to_fields) for kind, layout in LAYOUTS.items()},
         }
+        self._inferred: dict[type, tuple[int, ToPlain]] = {}  # valid while their types are inferred
+        self._only_explicit = False
         self._packers: list[Pack] = []  # those that no call is using; one that raised is discarded
         self._encoded: dict[int, tuple[object, object]] = {}  # by `id`, since the hashes are slow
         self._nesting = 0
@@ -127,10 +133,18 @@ class Encoder:
             self.encode(dict(kwargs), "kwargs")
             raise
 
+    def encode_for_anyone(self, value: object, what: str = "message") -> bytes:
+        """Like `encode`, but refuse inferred types: the receiver, such as a monitor, may not know the code that declares them."""
+        outer, self._only_explicit = self._only_explicit, True
+        try:
+            return self.encode(value, what)
+        finally:
+            self._only_explicit = outer
+
     def encode_reason(self, reason: object) -> bytes:
         """Encode an exit reason. If it is too large or cannot be encoded, its `repr` is used, so this never fails."""
         try:
-            data = self.encode(reason, "reason")
+            data = self.encode_for_anyone(reason, "reason")
         except (EncodeError, TooLarge):
             return self.encode(safe_repr(reason), "reason")
         return data if len(data) <= REASON_LIMIT_BYTES else self.encode(safe_repr(reason), "reason")
@@ -203,7 +217,7 @@ class Encoder:
         if len(data) <= _BUFFER_BYTES:
             packers.append(pack)
         extension = _new(ExtType, (code, data))
-        if code in KEPT_CODES:
+        if code in KEPT_CODES and kind in self._encoders:
             if len(self._encoded) >= KEPT_VALUES:
                 self._encoded.clear()
             self._encoded[id(value)] = (value, extension)  # the value keeps its `id` from being reused
@@ -211,9 +225,12 @@ class Encoder:
 
     def _learn(self, kind: type) -> tuple[int, ToPlain] | None:
         """Add an exported type to the encoders. Returns None for other types, and for exceptions."""
-        name = self._messages.message_name(kind)
+        name = self._name(kind)
         if name is None:
             return None
+        encoders = self._inferred if self._messages.is_inferred(kind) else self._encoders
+        if kind in encoders:
+            return encoders[kind]
         to_plain: ToPlain
         if (registered := self._messages.registration(kind)) is not None:
             code, to_plain = Code.REGISTERED, _registered_to_plain(name, registered.pack)
@@ -225,8 +242,12 @@ class Encoder:
             code, to_plain = Code.MESSAGE, (_model_to_plain if is_model(kind) else _to_plain)(name, names)
         else:
             return None
-        known = self._encoders[kind] = (int(code), to_plain)
+        known = encoders[kind] = (int(code), to_plain)
         return known
+
+    def _name(self, kind: type) -> str | None:
+        name = self._messages.message_name(kind)
+        return None if self._only_explicit and self._messages.is_inferred(kind) else name
 
     def _irregular(self, value: Any) -> tuple[int, bytes]:
         """The code and the encoded body of a value that has no entry in the encoders."""
@@ -236,18 +257,23 @@ class Encoder:
         if kind is set or kind is frozenset:
             return Code.SET if kind is set else Code.FROZENSET, self._pack_set(value)
         if isinstance(value, type):
-            known_as = self._messages.message_name(value)
+            known_as = self._name(value)
             if known_as is None:
                 raise EncodeError(f"the class {value.__qualname__} is {_NOT_EXPORTED}")
             return Code.CLASS, self._pack(known_as)
         if isinstance(value, BaseException):
-            name = self._messages.message_name(kind)
-            if name is None:
-                return Code.ERROR, self._pack(list(exception_parts(value)))
-            return Code.EXCEPTION, self._pack_exception(name, value)
-        exportable = isinstance(value, Enum) or field_names_of(kind) is not None
-        problem = _NOT_EXPORTED if exportable else _NOT_SUPPORTED
-        raise EncodeError(f"the type {kind.__module__}.{kind.__qualname__} is {problem}")
+            return self._pack_exception(value)
+        raise EncodeError(f"the type {kind.__module__}.{kind.__qualname__} is {self._problem(kind)}")
+
+    def _problem(self, kind: type) -> str:
+        if not issubclass(kind, Enum):
+            if (names := field_names_of(kind)) is None:
+                return _NOT_SUPPORTED
+            if (why := why_not_whole(kind, names)) is not None:
+                return f"not exported, because {why}"
+        if self._messages.class_named(default_name(kind)) not in (None, kind):
+            return "not exported, because another type has its name; give it its own with node.export(the_type, name)"
+        return _NOT_DECLARED
 
     def _pack_set(self, members: set[Any] | frozenset[Any]) -> bytes:
         """Sets are sorted and have no attachments, so that their bytes do not depend on hashes."""
@@ -258,14 +284,19 @@ class Encoder:
         finally:
             self._attached = outer
 
-    def _pack_exception(self, name: str, error: BaseException) -> bytes:
-        """Encode an exception of an exported type. If its attributes cannot be encoded, it becomes a `RemoteError`."""
-        plain = list(exception_parts(error))
-        try:
-            body = [name, list(error.args), dict(vars(error)), *plain]
-            return self._pack(body if self._attached is None else detached(body, self._attach))
-        except Exception:  # noqa: BLE001 -- as in `encode`
-            return self._pack(["", [], {}, *plain])
+    def _pack_exception(self, error: BaseException) -> tuple[int, bytes]:
+        """Encode an exception. If its type is not exported, or its attributes cannot be encoded, it becomes a `RemoteError`.
+
+        One of an inferred type is a `RemoteError` with more fields, which a receiver ignores if it lacks any of their types.
+        """
+        kind, plain = own_type(error), list(map(str, exception_parts(error)))
+        if (name := self._name(kind)) is not None:
+            with suppress(Exception):  # as in `encode`
+                own = [name, list(error.args), dict(vars(error))]
+                is_inferred = self._messages.is_inferred(kind)
+                code, body = (Code.ERROR, [*plain, *own]) if is_inferred else (Code.EXCEPTION, [*own, *plain])
+                return code, self._pack(body if self._attached is None else detached(body, self._attach))
+        return Code.ERROR, self._pack(plain)
 
     # -- errors
 
@@ -300,7 +331,7 @@ class Encoder:
         if self._messages.registration(kind) is not None:
             return []
         if (names := field_names_of(kind)) is not None:
-            known = names if kind in self._encoders else ()
+            known = names if self._name(kind) or kind in self._encoders else ()
             return [(f"{path}.{name}", getattr(value, name)) for name in known if _has(value, name)]
         if isinstance(value, dict):
             keys: list[tuple[str, object]] = [(f"key {safe_repr(key, 100)} of {path}", key) for key in value]

@@ -626,14 +626,10 @@ def test_only_what_was_exported_has_a_name() -> None:
 
 
 def test_what_cannot_be_exported_is_refused_with_the_reason() -> None:
-    @dataclass
-    class Mutable:
-        n: int
-
     def plain() -> None:
         pass
 
-    for thing, why in ((Mutable, "frozen=True"), (plain, "only"), (int, "only"), (5, "only"), ([], "only")):
+    for thing, why in ((plain, "only"), (int, "only"), (5, "only"), ([], "only")):
         with pytest.raises(ConfigError, match=why):
             Exports().export(thing)
 

@@ -126,7 +126,7 @@ def test_a_model_keeps_its_validated_values_its_extra_fields_and_which_fields_we
     assert received.model_dump(exclude_unset=True) == {"cents": 200, "note": "x"}
 
 
-def test_a_class_whose_instances_can_change_or_have_hidden_state_cannot_be_exported() -> None:
+def test_a_class_can_be_exported_unless_it_has_hidden_state() -> None:
     class Struct(msgspec.Struct):
         n: int
 
@@ -136,9 +136,12 @@ def test_a_class_whose_instances_can_change_or_have_hidden_state_cannot_be_expor
     class Private(pydantic.BaseModel, frozen=True):
         _n: int = 0
 
-    for kind, why in ((Struct, "frozen=True"), (Model, "frozen=True"), (Private, "private")):
-        with pytest.raises(ConfigError, match=why):
-            Exports().export(kind)
+    codec = Codec(exports := Exports())
+    for kind in (Struct, Model):
+        exports.export(kind)
+        assert codec.decode(codec.encode(kind(n=1))) == kind(n=1)
+    with pytest.raises(ConfigError, match="private"):
+        exports.export(Private)
 
 
 def test_a_registered_type_is_known_only_where_it_is_exported() -> None:
@@ -212,7 +215,10 @@ def test_the_advice_of_an_encode_error_fits_its_cause() -> None:
     exports = Exports()
     exports.export(register_type(Fraction, lambda fraction: 1 / fraction, Fraction))
     for value, advice in (
-        (Order(n=1), r"is not exported; export it on both nodes with node\.export\(\)\n"),
+        (
+            Order(n=1),
+            r"is not exported; export it on both nodes with node\.export\(\), or name it in an annotation",
+        ),
         (object(), "is not supported; .*struct or pydantic model.*register_type"),
         (Fraction(0), "its `pack` function raised ZeroDivisionError: [^;]*$"),
     ):

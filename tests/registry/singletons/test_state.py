@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, ClassVar
 
@@ -631,15 +631,15 @@ def test_a_state_is_kept_when_a_move_is_called_off_and_the_singleton_does_not_ta
 def test_a_declared_state_that_cannot_be_stored_is_refused_when_the_node_starts() -> None:
     @dataclass
     class Plan:
-        jobs: int = 0
+        jobs: int = field(default=0, init=False)
 
     class Scheduler(Singleton[Plan]):
-        """Its state could be changed by the sender after it was sent."""
+        """Its state cannot be created from its fields."""
 
     async def main() -> None:
         async with Singles("a") as singles:
             singles.exports.export(Scheduler)
-            with pytest.raises(ConfigError, match="frozen=True"):
+            with pytest.raises(ConfigError, match="init=False"):
                 await singles["a"].start()
 
     run(main())

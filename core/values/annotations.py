@@ -1,0 +1,199 @@
+"""Finds the types that a class or a function declares: in annotations, in `@raises`, and in `Durable[Model]`.
+
+A type declares the types of its fields, and the program's subclasses of it. An annotation that names nothing that can be sent
+is passed over, and is never an error.
+"""
+
+import ast
+import inspect
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from enum import Enum
+from importlib import import_module
+from typing import Annotated, Any, ForwardRef, Literal, NewType, TypeVar, get_args, get_origin
+
+from quorate.core.errors import CallError
+from quorate.core.runtime.safe_logger import SafeLogger
+
+from .annotation_scope import Scope
+from .message_types import field_names_of, is_model, why_not_whole
+from .text import exception_summary
+
+log = SafeLogger("quorate.process")
+
+_OWN = ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.pools.")
+_FRAMEWORKS = sys.stdlib_module_names | {"pydantic", "msgspec", "typing_extensions"}
+_NO_SCOPE = Scope({}, {})
+
+
+class TypeSearch:
+    """A search that can go on later, with more code, or when more names and subclasses are defined."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[tuple[Any, Scope]] = deque()
+        self._seen: dict[int, object] = {}  # classes, aliases and type variables, by `id`
+        self._bases: list[type] = []  # whose subclasses count
+        self._unresolved: dict[tuple[str, int], Scope] = {}  # by the text, and the `id` of the scope
+        self._imported: set[str] = set()
+
+    def add(self, code: object) -> list[type]:
+        """Return the types that a class or a function declares, and that were not found before."""
+        with suppress(Exception):  # as in `_run`
+            if not isinstance(code, type):
+                self._function(code, None)
+            elif hasattr(code, "_quorate_runs_as"):
+                self._server(code)
+            elif not _is_given(code):
+                self._fields(code)
+        return self._run()
+
+    def again(self) -> list[type]:
+        """Return the types that were defined or imported in the meantime."""
+        unresolved, self._unresolved = self._unresolved, {}
+        self._waiting.extend((text, scope) for (text, _), scope in unresolved.items())
+        for base in filter(type.__subclasses__, self._bases):
+            self._add(_subclasses(base))
+        return self._run()
+
+    def _run(self) -> list[type]:
+        found: list[type] = []
+        visited: dict[object, object] = {}  # an alias may refer to itself
+        while self._waiting:
+            hint, scope = self._waiting.popleft()
+            key = hint if type(hint) is str else id(hint), id(scope)
+            if key not in visited and id(hint) not in self._seen:
+                visited[key] = hint, scope  # so that their ids are not reused
+                with suppress(Exception):  # an annotation may be any object, with any attributes
+                    found += self._visit(hint, scope)
+        return found
+
+    def import_next(self, package: str | None) -> bool:
+        """Import a module that an annotation lacks, if there is one. With a `package`, only one of that."""
+        for name in (name for scope in self._unresolved.values() for name in scope.missing):
+            if name not in self._imported and package in (None, name.partition(".")[0]):
+                self._imported.add(name)
+                try:
+                    import_module(name)
+                except (Exception, SystemExit) as error:  # noqa: BLE001 -- a module may raise anything
+                    log.warning(
+                        "the types of %s, which is imported under TYPE_CHECKING, cannot be received: %s",
+                        name,
+                        exception_summary(error),
+                    )
+                return True
+        return False
+
+    def _add(self, hints: Iterable[object], scope: Scope = _NO_SCOPE) -> None:
+        self._waiting.extend((hint, scope) for hint in hints)
+
+    def _server(self, kind: type) -> None:
+        for base in _written(kind):
+            self._add(vars(base).get("__orig_bases__", ()), Scope.of(base))
+            for name, member in vars(base).items():
+                if inspect.isfunction(member) and (name == "__init__" or not name.startswith("_")):
+                    self._function(member, base)
+
+    def _function(self, function: Any, owner: type | None) -> None:
+        self._add(getattr(function, "_quorate_raises", ()))
+        function = inspect.unwrap(function)
+        if not str(function.__module__).startswith(_OWN) and (hints := _annotations(function)):
+            self._add(hints.values(), Scope.of(function, owner))
+
+    def _fields(self, kind: Any) -> None:
+        names = field_names_of(kind)
+        if is_model(kind):
+            self._add((field.annotation for field in kind.model_fields.values()), Scope.of(kind))
+        for base in _written(kind):
+            hints = [hint for name, hint in _annotations(base).items() if names is None or name in names]
+            hints += (one for generic in vars(base).get("__orig_bases__", ()) for one in get_args(generic))
+            self._add(hints, Scope.of(base))
+            if issubclass(kind, Exception) and inspect.isfunction(init := vars(base).get("__init__")):
+                self._function(init, base)
+
+    def _visit(self, hint: Any, scope: Scope) -> Iterator[type]:
+        origin, arguments = get_origin(hint), get_args(hint)
+        if isinstance(hint, str):
+            self._text(hint, scope)
+        elif isinstance(hint, ForwardRef):
+            self._add([hint.__forward_arg__], scope)
+        elif origin is Literal:
+            self._add(map(type, arguments))
+        elif origin is not None:
+            self._add(arguments[:1] if origin is Annotated else (origin, *arguments), scope)
+        elif isinstance(hint, type):
+            yield from self._class(hint)
+        elif isinstance(hint, NewType):
+            self._add([hint.__supertype__], scope)
+        elif isinstance(hint, TypeVar):
+            self._seen[id(hint)] = hint
+            self._add([hint.__bound__, *hint.__constraints__], Scope.of(hint))
+        elif type(hint).__name__ == "TypeAliasType":
+            self._seen[id(hint)] = hint
+            self._add([hint.__value__], Scope.of(hint))
+
+    def _class(self, kind: type) -> Iterator[type]:
+        if _is_given(kind) or hasattr(kind, "_quorate_runs_as") or issubclass(kind, CallError):
+            return
+        self._seen[id(kind)] = kind
+        names = field_names_of(kind)
+        if hasattr(kind, "__required_keys__"):  # a TypedDict, whose values are dicts
+            self._fields(kind)
+        elif names is not None or issubclass(kind, Enum | Exception):
+            if names is None or issubclass(kind, Enum | Exception) or why_not_whole(kind, names) is None:
+                yield kind
+                if generic := getattr(kind, "__pydantic_generic_metadata__", {}).get("origin"):
+                    yield generic  # for type checkers, `Page(items=[item])` is a `Page[Item]`
+            self._bases.append(kind)
+            self._add(_subclasses(kind))
+            self._fields(kind)
+
+    def _text(self, text: str, scope: Scope) -> None:
+        """Resolve a string annotation. If that fails, its parts may still name types."""
+        try:
+            self._add([scope.resolve(ast.parse(text.strip(), mode="eval").body)], scope)
+        except Exception as error:  # noqa: BLE001 -- as in `_run`
+            if isinstance(error, NameError | AttributeError):
+                self._unresolved[text, id(scope)] = scope
+            self._add(_parts(text), scope)
+
+
+def _parts(text: str) -> list[str]:
+    with suppress(SyntaxError, ValueError):
+        match ast.parse(text.strip(), mode="eval").body:
+            case ast.BinOp(left, _, right):
+                return [ast.unparse(left), ast.unparse(right)]
+            case ast.Subscript(generic, inside):
+                name = ast.unparse(generic)
+                parts = inside.elts if isinstance(inside, ast.Tuple) else [inside]
+                if name.endswith("Literal"):
+                    parts = [one.value for one in parts if isinstance(one, ast.Attribute)]
+                return [name, *map(ast.unparse, parts[:1] if name.endswith("Annotated") else parts)]
+    return []
+
+
+def _annotations(thing: Any) -> dict[str, Any]:
+    try:
+        return inspect.get_annotations(thing)
+    except NameError:  # from Python 3.14 on, annotations are evaluated when they are read
+        library = import_module("annotationlib")
+        return dict(library.get_annotations(thing, format=library.Format.STRING))
+
+
+def _is_given(kind: type) -> bool:
+    """Whether a class is Quorate's own, or a general one such as `ValueError`, `Enum` or `BaseModel`."""
+    is_general = kind.__module__.partition(".")[0] in _FRAMEWORKS
+    has_members = is_general and (getattr(kind, "__members__", None) or field_names_of(kind))
+    return kind.__module__.startswith(_OWN) or (is_general and not has_members)
+
+
+def _written(kind: type) -> list[type]:
+    """A class and its bases, as far as the program has defined them."""
+    return [base for base in kind.__mro__ if not _is_given(base)]
+
+
+def _subclasses(kind: type) -> Iterable[type]:
+    """The latest subclass of each name: `dataclass(slots=True)` leaves an earlier one behind."""
+    found: list[type] = type.__subclasses__(kind)
+    return {(one.__module__, one.__qualname__): one for one in found}.values()
