@@ -351,6 +351,7 @@ class ProcessNode:
         self, to: Pid | RemoteName | str, method: Callable[..., Any], /, *args: Any, **kwargs: Any
     ) -> Coroutine[Any, Any, Any]:
         """Like `Ref.call`, but by pid or name: `await node.call("counter", Counter.incr, by=2)`."""
+        self.kernel.call_types.calling(method, to, args, kwargs)
         return self.kernel.call(to, method.__name__, args, kwargs, self._config.call_timeout_s)
 
     def exit(self, pid: Pid, reason: object) -> None:

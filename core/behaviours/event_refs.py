@@ -141,6 +141,7 @@ class HandlerRef(Generic[H_co]):
         Raises the same errors as `Ref.call`. If the method raises an exception, the handler is removed,
         unless the exception is meant for the caller (`CallerError`, `@raises`).
         """
+        self.events.ref._kernel.call_types.calling(method)
         return _answer(self.events.ref.call(GenEvent.call_handler, self.id, method.__name__, args, kwargs))
 
     async def remove(self, reason: object = "normal") -> Any:

@@ -32,6 +32,7 @@ from quorate.core.values.pid import NOPROC, SHUTDOWN, Alias, Down, MonitorRef, P
 from quorate.core.values.text import exception_parts, safe_repr
 
 from . import calls
+from .call_types import CallTypes
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
 from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo
 from .config import ProcessConfig
@@ -64,6 +65,7 @@ class Kernel:
         self.clock = clock
         self.codec = codec
         self.exports = exports
+        self.call_types = CallTypes(exports, codec, self.find)
         self.config = config
         self.remote = remote
         self.pid = Pid(name, creation, 0)

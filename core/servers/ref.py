@@ -76,6 +76,14 @@ class Ref(Generic[S_co]):
             name = method.__name__
         except AttributeError:
             raise _not_a_method(method) from None
+        if (
+            method not in kernel.call_types.settled
+            and kernel.call_types.calling(method, pid, args, kwargs)
+            and not getattr(method, "_quorate_drops_late", False)
+        ):
+            return kernel.call_types.returned(
+                method, await kernel.call(pid, name, args, kwargs, self._timeout_s)
+            )
         cell = kernel.cells.get(pid.serial)
         scheduler = kernel.scheduler
         if (
@@ -110,6 +118,8 @@ class Ref(Generic[S_co]):
         except AttributeError:
             raise _not_a_method(method) from None
         kernel, pid = self._kernel, self.pid
+        if method not in kernel.call_types.settled:
+            kernel.call_types.calling(method, pid, args, kwargs)
         trace = kernel.tracer and kernel.tracer.cast()
         if type(pid) is Pid and pid.node != kernel.name:
             kernel.remote.send_call(pid, name, args, kwargs, (), trace, None)
@@ -128,6 +138,7 @@ class Ref(Generic[S_co]):
         takes none. If the owner of an `@idempotent` method dies or moves, the stream goes on at the next one (see
         `stream_position`). `ReplyStream` describes errors and closing.
         """
+        self._kernel.call_types.calling(method, self.pid, args, kwargs)
         return ReplyStream(self, method, method_name(method), args, kwargs)
 
     def within(self, timeout_s: float | None) -> "Ref[S_co]":

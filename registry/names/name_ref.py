@@ -87,6 +87,8 @@ class NameRef(Ref[S_co]):
 
         async def call(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
+            if method not in self._kernel.call_types.settled:
+                self._kernel.call_types.calling(method, self.pid, args, kwargs)
             if getattr(method, "_quorate_drops_late", False):
                 return await call_until(self, method, args, kwargs)
             router = self._router
@@ -99,6 +101,8 @@ class NameRef(Ref[S_co]):
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
+            if method not in self._kernel.call_types.settled:
+                self._kernel.call_types.calling(method, self.pid, args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
             self._router.cast(self.address, Request(method_name(method), args, kwargs, None, (), trace))
 

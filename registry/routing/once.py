@@ -71,6 +71,8 @@ class OnceRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.once`."""
+            if method not in self._kernel.call_types.settled:
+                self._kernel.call_types.calling(method)
             return self._call(method, args, kwargs)
 
         def cast(self, *args, **kwargs):

@@ -54,6 +54,7 @@ from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
 from .direct import Encoding, Entrance, FindLocal
+from .local_arguments import SCALARS, LocalArguments
 from .lost_links import LostLinks
 from .messages import (
     DIRECT_ANSWER_KINDS,
@@ -135,6 +136,8 @@ class SingletonRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
+            if method not in self._kernel.call_types.settled:
+                self._kernel.call_types.calling(method)
             if getattr(method, "_quorate_drops_late", False):
                 return call_until(self, method, args, kwargs)
             if getattr(method, "_quorate_idempotent", False):
@@ -201,6 +204,8 @@ class EntityRef(SingletonRef[S_co]):
 
         def cast(self, method, /, *args, **kwargs):
             """See `Ref.cast`."""
+            if method not in self._kernel.call_types.settled:
+                self._kernel.call_types.calling(method)
             content, tracer = (self.key, method_name(method), args, kwargs), self._kernel.tracer
             self._kernel.request(self.pid, Request(ENTITY, content, {}, None, (), tracer and tracer.cast()))
 
@@ -287,10 +292,15 @@ class SingletonProxy:
         if control is None:
             return NOT_INLINE
         scheduler.inline_budget -= 1
+        watch = None
+        if not control.cell.scheduled and not SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
+            args, kwargs, watch = router.local_arguments.passed(self._class(), method, args, kwargs)
         answer = control.call_inline(method, args, kwargs, router.encoding)
         if answer is NOT_INLINE:
             return answer
         if type(answer) is not PendingCall:
+            if watch is not None:
+                watch(answer)
             try:
                 return codec.decode(codec.encode(answer))
             except (EncodeError, TooLarge, DecodeError):
@@ -298,6 +308,8 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
+        if watch is not None:
+            watch(waiting)
         Encoding.pass_on(answer, key or self.name, partial(give_answer, codec, waiting))
         return waiting
 
@@ -347,7 +359,35 @@ class SingletonProxy:
         owner = self.route.direct_to
         if owner is not None and owner.host.node != self.router.node.name:
             pending.content = pack_content(self.router.codec, pending.content)
+        else:
+            pending.content = self._as_passed(pending.content, pending.caller)
         self.router.transport.submit(self._route_message, pending)
+
+    def _as_passed(self, content: Any, caller: Caller | None) -> object:
+        """The content of a message whose owner may be on this node. See `local_arguments.py`."""
+        if type(content) is Plain:
+            key, method, args, kwargs = b"", MESSAGE, (content.message,), dict[str, Any]()
+        elif content.method == ENTITY:
+            key, method, args, kwargs = content.args
+        else:
+            key, method, args, kwargs = b"", content.method, content.args, content.kwargs
+        if SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
+            return content
+        passed, kwargs, watch = self.router.local_arguments.passed(self._class(), method, args, kwargs)
+        if watch is not None and caller is not None:
+            watch(caller)
+        if type(content) is Plain:
+            return Plain(passed[0])
+        if content.method == ENTITY:
+            passed, kwargs = (key, method, passed, kwargs), {}
+        return Call(content.method, passed, kwargs, content.chain, content.sender, content.trace)
+
+    def _class(self) -> object:
+        """The class of the objects with this name, if they can run on this node."""
+        spec = (
+            self.term if isinstance(self.term, PartitionName) else self.router.directory.wants.get(self.name)
+        )
+        return spec and self.router.kernel.exports.startable(spec.kind)
 
     # Runs inside `submit`
 
@@ -533,6 +573,7 @@ class Router:
         self.transport = transport
         self._add_partition = add_partition
         self.find_local = find_local
+        self.local_arguments = LocalArguments(node.kernel)
         self.encoding = partial(Encoding, self.codec)
         self._proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it
