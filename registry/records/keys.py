@@ -23,6 +23,7 @@
     sb/...     the cluster and its state store            see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
+    st/<name>  empty; the partition has stored hints      durable; see `states/hints.py`
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
     sx/<name>  keys in a state store that cannot list     durable; see `states/key_index.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
@@ -61,6 +62,7 @@ IDENTITIES = b"si/"
 RENAMES = b"sr/"
 STORED = b"sd/"
 IN_USE = b"sk/"
+HAS_HINTS = b"st/"
 PARTS = b"sp/"
 ON_VOTERS = b"sv/"
 
@@ -78,7 +80,7 @@ _CODEC = Codec()
 class PartitionName:
     """The name of a partition: the entities of the class exported as `kind` whose keys are hashed to this number.
 
-    Those from `PARTITIONS` on hold the singletons of that class.
+    Those from `PARTITIONS` on hold the singletons of that class. For still higher numbers, see `annex_of`.
     """
 
     kind: str
@@ -101,6 +103,11 @@ def entities_partition(kind: str, key: bytes) -> bytes:
 def singletons_partition(kind: str, name: bytes) -> bytes:
     """The encoded name of the partition of a singleton."""
     return _PARTITION_NAME % (PARTITIONS + hash64(name) % PARTITIONS, kind.encode())
+
+
+def annex_of(partition: bytes) -> bytes:
+    """A second name under which the owner of a partition of entities may store states. Nothing runs under it."""
+    return _PARTITION_NAME % (2 * PARTITIONS + int(partition[1:5]), partition[5:])
 
 
 def holds_singletons(partition: bytes) -> bool:

@@ -34,6 +34,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.goals import reachable
+from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.logs import log_about
 from quorate.registry.objects.durable import Durable
 from quorate.registry.objects.reminders import Due, Reminders
@@ -165,11 +166,14 @@ class Shard:
         self._change: asyncio.Future[None] | None = None
         self._stored: Owned | None = None
         self._reminders: Reminders | None = None
+        self._waker: Waker | None = None
         self._process: Pid | None = None
         self.states = policy.states(self, holder)
         self.keys = policy.keys(self)
         if self.site.stores.has_reminders(lease.name):
             self.reminders()
+        if not policy.alone and self.site.stores.has_hints(lease.name):
+            self._watcher().open()
 
     def describe(self, key: bytes) -> str:
         """An object in the words of the log."""
@@ -359,11 +363,12 @@ class Shard:
         if self.over and not self.active and (on_end := self._on_end) is not None:
             if self._reminders is not None:
                 self._reminders.stop()
+            if self._waker is not None:
+                self._waker.stop()
             if self._process is not None:
                 self.site.kernel.stop_process(self._process, SAVED)
-            self._on_end = self._stored = self._reminders = self._stragglers = (
-                None  # they refer to this shard
-            )
+            # They refer to this shard.
+            self._on_end = self._stored = self._reminders = self._waker = self._stragglers = None
             on_end()
 
     # While the node drains
@@ -523,6 +528,13 @@ class Shard:
     def _remind(self, due: Due) -> None:
         if not self.over:
             self.deliver(due.reminder.key, Request(REMINDER, (due,), {}, due))
+
+    def _wake(self, wake: Wake) -> None:
+        if not issubclass(self.kind, Durable):
+            text = "the state of %s has reminders or unsent messages, which wait until the class is a Durable again"
+            self.site.report(text, wake.key, self.lease.fence)
+        elif not self.over:
+            self.deliver(wake.key, Request(WAKE, (), {}, wake))
 
     def _moves(self) -> bool:
         return not (self.is_open or self.over) and self.lease.valid()
@@ -684,6 +696,8 @@ class Shard:
         del self.active[one.key]
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
+        if self._waker is not None:
+            self._waker.gone(one.key)
         self.keys.gone(one)
         self.steer()
         self._changed()
@@ -777,8 +791,18 @@ class Shard:
         """The way to the state store."""
         if self._stored is None:
             lease = self.lease
-            self._stored = Owned(self.site.stores, lease, lambda: not self.over and lease.valid())
+            self._stored = Owned(
+                self.site.stores, lease, lambda: not self.over and lease.valid(), self._watcher
+            )
         return self._stored
+
+    def _watcher(self) -> Waker:
+        if self._waker is None:
+            site = self.site
+            self._waker = Waker(self.stored(), site.stores, site.wakes, self.active.__contains__, self._wake)
+            if self.over:  # a write has ended after the shard
+                self._waker.stop()
+        return self._waker
 
     def reminders(self) -> Reminders:
         """Those of earlier owners are delivered from the first call on."""

@@ -10,6 +10,7 @@ from weakref import WeakSet
 
 from quorate.consensus import Store
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
+from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
 from quorate.registry.objects.children import Children
 from quorate.registry.objects.singleton import Singleton, state_types
@@ -72,6 +73,7 @@ class Site:
         self.pid = transport.pid
         self.ref = ref
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
+        self.wakes = wakes_of_node(self.clock, self.starts)
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities

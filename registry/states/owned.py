@@ -13,12 +13,14 @@ That write begins a *claim*. A write has only the changed parts, so it is right 
 * A state can be changed only under the claim under which it was loaded. The next load begins another claim.
 
 The coordination store gets the fence of a recent write, so that the next owner notices a loss too.
+
+A change of the part `DUE` takes its hint along: in the same write of a batch, and otherwise in a write before (`hints.py`).
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
@@ -43,12 +45,21 @@ from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.batcher import Batcher
-from quorate.registry.records.keys import IN_USE, STORED, decode_name, holds_singletons, is_partition
+from quorate.registry.records.keys import (
+    HAS_HINTS,
+    IN_USE,
+    STORED,
+    annex_of,
+    decode_name,
+    holds_singletons,
+    is_partition,
+)
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .availability import Availability
 from .checked import Adapted, CheckedStore, checked, save_all_of
 from .coordination import REMINDERS, CoordinationStates
+from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .key_index import KeyIndex, indexed_keys
 from .port import Changes, Erasure, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
@@ -158,6 +169,10 @@ class Stores:
         """For a new owner: whether an earlier one may have set any. It would have raised the fence before."""
         return self.reminders.knows(reminders_of(name))
 
+    def has_hints(self, name: bytes) -> bool:
+        """For an owner: whether it or an earlier one may have stored any."""
+        return self.store.peek(HAS_HINTS + name).value is not None
+
     async def delete(self, name: bytes, stored: Stored, revision: int) -> None:
         """Delete what a removed singleton has stored. All its fences are below `revision`. Raises what the stores raise."""
         if stored.store:
@@ -233,20 +248,43 @@ class Ownership(Protocol):
     """What `Owned` needs of the `Lease` of a shard."""
 
     name: bytes
-    fence: int
+
+    @property
+    def fence(self) -> int: ...
 
     async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op]) -> TxnResult: ...
+
+
+class _Annex:
+    """The same ownership under another name."""
+
+    def __init__(self, lease: Ownership) -> None:
+        self.name = annex_of(lease.name)
+        self._lease = lease
+
+    @property
+    def fence(self) -> int:
+        return self._lease.fence
+
+    async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op]) -> TxnResult:
+        return await self._lease.txn(guards, then, else_)
 
 
 class Owned:
     """The stored states and reminders of one ownership.
 
     `lasts()` says whether it may still act. Results raise `ClaimLost` once it may not; a write may have happened then.
+    `watcher()` is called only if an object has something due, or may have.
     """
 
-    def __init__(self, stores: Stores, lease: Ownership, lasts: Callable[[], bool]) -> None:
+    def __init__(
+        self, stores: Stores, lease: Ownership, lasts: Callable[[], bool], watcher: Callable[[], Watcher]
+    ) -> None:
         self.name = lease.name
         self.lasts = lasts
+        self.keeps_hints = is_partition(self.name) and not holds_singletons(self.name)  # others always run
+        self.front: Front | None = None  # once it was read under the present claim
+        self._watcher = watcher
         self._stores = stores
         self._lease = lease
         self._queue: list[Save | _Operation] = []  # the first is under way
@@ -289,6 +327,16 @@ class Owned:
 
         return self.run(attempt)
 
+    def overwrite(self, key: bytes, changes: Changes) -> Pending[None]:
+        """Change parts that do not depend on the rest of their state, so that it need not be loaded."""
+
+        async def attempt() -> None:
+            if self._confirmed is None or self._is_accepted_after(self._confirmed):
+                await self._load(FRONT)
+            await self._save(key, Loaded(self._claims), changes)
+
+        return self.run(attempt)
+
     def save(self, save: Save) -> None:
         """Change a state, after all earlier operations. After a `StaleFence`, the state has to be loaded again."""
         self._queue.append(save)
@@ -305,6 +353,8 @@ class Owned:
                 token, changes = save.token, save.changes
                 if token.claim != self._claims or token.parts is not None or token.refusal is not None:
                     break
+                if self.front is None and DUE in changes and self.keeps_hints:
+                    break
                 size_bytes += SAVE_BYTES + PART_BYTES * len(changes)
                 size_bytes += sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
                 if size_bytes > BATCH_BYTES or self._in_batch >= OWNER_SAVES:
@@ -314,6 +364,8 @@ class Owned:
         if since is None or not states:
             self._begin_alone()
             return None, 0
+        if self.front is not None and (hints := self.front.before(states)):
+            states[FRONT] = hints
         return StateWrite(self.name, self._fence(since.era), since, states), size_bytes
 
     def batch_ended(self, write: StateWrite, *, stored: bool) -> None:
@@ -360,6 +412,15 @@ class Owned:
                     "another cluster has changed this state after it was loaded, so nothing was stored"
                 )
             token.claim, token.parts = again.claim, None
+        if self.keeps_hints and (DUE in changes or key == FRONT):
+            front = self.front or await self._load_front()
+            if hints := front.before({key: changes}):
+                await self._store(FRONT, token, hints)
+            if key == FRONT:
+                return
+        await self._store(key, token, changes)
+
+    async def _store(self, key: bytes, token: Loaded, changes: Changes) -> None:
         stores, since = self._stores, self._confirmed
         if since is None or token.claim != self._claims:
             raise StaleFence(
@@ -372,12 +433,12 @@ class Owned:
             )
         fence = self._fence(since.era)
         if self._index is not None:
-            await self._index.before_write(key, changes, since, fence)
+            await self._index.before_write(key, {} if key == FRONT else changes, since, fence)
         if stores.tenancy is None:
             await stores.states.save(self.name, key, fence, changes)
         else:
             await self._write(stores.tenancy.database, key, fence, changes, since)
-        self._confirm(fence, (key,))
+        self._confirm(fence, {key: changes})
 
     def _is_accepted_after(self, since: Fence) -> bool:
         """Whether a state store was accepted after this write. See `Sweeper.accept_state_store`."""
@@ -386,13 +447,18 @@ class Owned:
             self._accepted = record, Stored.decode(record).era
         return self._accepted[1] > since.era
 
-    def _confirm(self, fence: Fence, keys: Iterable[bytes]) -> None:
+    def _confirm(self, fence: Fence, states: Mapping[bytes, Changes]) -> None:
         self._confirmed, self._error = fence, None
+        if self.front is not None and FRONT in states:
+            self.front.written(states[FRONT])
+        for key in states:
+            if DUE in states[key]:
+                self._saw(key, states[key][DUE])
         if self._stores.tenancy is None:
             return
         if self._recent is None:
             self._recent = deque(maxlen=RECENT)
-        for key in keys:
+        for key in states:
             self._recent.append((fence, key))
         if not self._marking:
             self._marking = True
@@ -427,6 +493,8 @@ class Owned:
                 # A fence of another ownership has ended the claim too.
                 intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
             if intact:
+                if DUE in parts or (self.front is not None and key in self.front.stored):
+                    self._saw(key, parts.get(DUE))
                 return Loaded(self._claims), parts
             self._confirmed = None
 
@@ -472,6 +540,12 @@ class Owned:
         if first or era > stored.era:
             await self._write_record(Stored(era, states.name))
         self._claims, self._confirmed = self._claims + 1, fence
+        # The store has gone back in time, or an earlier cluster has left it.
+        if self.front is not None or (
+            self.keeps_hints and era > stored.era and await states.load(self.name, FRONT)
+        ):
+            self.front = None
+            self._watcher().open()
         return fence
 
     def _went_back(self, last: Fence | None, confirmed: Fence) -> bool:
@@ -490,7 +564,7 @@ class Owned:
                 f"the writes after number {last.write} under the fence {last.ownership}, at least up to number "
                 f"{confirmed.write} under the fence {confirmed.ownership},"
             )
-        keys = ", ".join(f"{decode_name(key)!r:.100}" for key in dict.fromkeys(lost) if key)
+        keys = ", ".join(f"{decode_name(key)!r:.100}" for key in dict.fromkeys(lost) if key and key[0])
         log.error(
             "the state store (%s) has gone back in time, as after a failover or a restore: it has lost %s of %r%s. %s",
             self._stores.states.name,
@@ -513,6 +587,48 @@ class Owned:
                 marked = fence
             await sleep(self._stores.clock, MARK_S)
         self._marking = False
+
+    # Hints
+
+    async def load_front(self) -> Front:
+        """Raises as the result of `load`."""
+        since = self._confirmed
+        if self.front is None or since is None or self._is_accepted_after(since):
+            return await self.run(self._load_front, patience_s=LOAD_S).result()
+        return self.front
+
+    async def flush(self, front: Front) -> None:
+        """Write the hints that are wanted now. Raises `StaleFence` if the front has to be loaded again, and `ClaimLost`."""
+        keys = list(front.wanted)
+        for _ in range(0, len(keys), FLUSHED):
+            await self._flush_some(front).result()
+        if front is not self.front:
+            raise StaleFence("the state store has changed after the hints had been loaded")
+        self._watcher().found(keys)
+
+    def annex(self) -> "Owned":
+        """Further states of a partition, which no release lists as entities. Call this at most once."""
+        return Owned(self._stores, _Annex(self._lease), self.lasts, self._watcher)
+
+    def _flush_some(self, front: Front) -> Pending[None]:
+        ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        self.save(Save(FRONT, Loaded(front.claim), FLUSH, lambda _, error: ended.set_result(error)))
+        return Pending(ended)
+
+    async def _load_front(self) -> Front:
+        """The coordination store records that there may be hints, so that the owners of other partitions need not look."""
+        if not self._stores.has_hints(self.name):
+            await self._lease.txn([], [Put(HAS_HINTS + self.name, b"")], [])
+        token, hints = await self._load(FRONT)
+        if self.front is None:
+            self.front = Front(token.claim, hints)
+            self._watcher().found(hints)
+        return self.front
+
+    def _saw(self, key: bytes, due: bytes | None) -> None:
+        if self.front is not None:
+            self.front.follow(key, due)
+        self._watcher().saw(key, due)
 
     # Reminders
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from quorate.consensus import Delete, Event, KeyValue, Put, StoreError, Watch, absent, present, unchanged
 from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
-from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name
+from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name, is_partition
 
 from . import buckets
 from .checked import FENCES_AT_ONCE
@@ -83,6 +83,8 @@ class Sweeper:
             if kept_in[name] != stores.reminders.name or stores.states is stores.reminders:
                 return Hidden(0, not known)
             keys = {key async for page in stores.reminders.key_pages(name) for key in page}
+            if is_partition(name):
+                keys = {key for key in keys if key and key[0]}  # the others have hints
             return Hidden(
                 sum([not (known and await stores.states.load(name, key)) for key in sorted(keys)]), 0
             )
